@@ -23,6 +23,9 @@ func (s *Server) Escalate(err error) { s.leader.Escalate(s.replica.LeaderTerm(),
 // SetClockOffset records that another server's clock is ahead by offset.
 func (s *Server) SetClockOffset(id string, offset time.Duration) { s.dir.Observe(id, 0, offset) }
 
+// HasHeardFrom reports whether this server has processed an answer of the named server to a Hello.
+func (s *Server) HasHeardFrom(name string) bool { return s.dir.RTTs()[name] > 0 }
+
 // Corrupt modifies the local state without going through the log.
 func (s *Server) Corrupt() error {
 	return s.replica.SwapState(func(*fsm.Root) (io.ReadCloser, error) {

@@ -186,9 +186,9 @@ func TestStartRejectsMissingLog(t *testing.T) {
 	}
 }
 
-// The data directory looks new, but the other members know that this ID had state.
-func TestPeersDetectLostState(t *testing.T) {
-	c := clustertest.Start(t, 3, nil)
+// restoreEarlyBackup stops a follower and gives it the data directory that it had before the bootstrap.
+func restoreEarlyBackup(t *testing.T, c *clustertest.Cluster) *clustertest.Member {
+	t.Helper()
 	m := c.Followers()[0]
 	id := m.Server.ID()
 	wait.Until(t, "server is registered", func() bool {
@@ -196,7 +196,6 @@ func TestPeersDetectLostState(t *testing.T) {
 		return ok
 	})
 	c.Stop(m)
-	// Simulate restoring a backup taken before bootstrap.
 	if err := os.RemoveAll(m.DataDir); err != nil {
 		t.Fatal(err)
 	}
@@ -205,13 +204,87 @@ func TestPeersDetectLostState(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(m.DataDir, "server-id"), []byte(id+" new\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.Restart(m)
+	return m
+}
+
+func checkExitsWithLostState(t *testing.T, m *clustertest.Member) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(testContext(t), clustertest.Timeout)
 	defer cancel()
 	if err := m.Server.Run(ctx); errs.Reason(err) != "STATE_LOST" {
 		t.Errorf("Run() = %v, want STATE_LOST", err)
 	}
 	m.Server = nil
+}
+
+// The data directory looks new, but the other members know that this ID had state.
+func TestPeersDetectLostState(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3, nil)
+	m := restoreEarlyBackup(t, c)
+	c.Restart(m)
+	checkExitsWithLostState(t, m)
+}
+
+// A peer that has restarted knows nothing of the lost state until a leader tells it what is committed.
+func TestPeerThatIsBehindDoesNotHideLostState(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3, nil)
+	m := restoreEarlyBackup(t, c)
+	leader, follower := c.Leader(), c.Followers()[0]
+	c.Stop(follower)
+	c.Stop(leader)
+	c.Restart(leader)
+	c.Restart(m)
+	wait.Until(t, "the restarted peer has answered", func() bool { return m.Server.HasHeardFrom(leader.Name) })
+	c.Restart(follower)
+	checkExitsWithLostState(t, m)
+}
+
+// Such a server has an ID and no state, like one that has lost it.
+func TestServerThatMissedTheBootstrapJoins(t *testing.T) {
+	t.Parallel()
+	for name, missed := range map[string]int{"the others have a leader": 1, "the first election needs it": 2} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := clustertest.Start(t, 3, nil)
+			for _, m := range c.Servers {
+				c.Stop(m)
+				if err := os.RemoveAll(m.DataDir); err != nil {
+					t.Fatal(err)
+				}
+			}
+			var members []replica.Member
+			for i, m := range c.Servers {
+				c.Restart(m)
+				members = append(members, replica.Member{ID: m.Server.ID(), Address: m.Address, Voter: true})
+				if i < missed {
+					c.Stop(m)
+				}
+			}
+			if err := c.Servers[missed].Server.Replica().Bootstrap(members); err != nil {
+				t.Fatal(err)
+			}
+			if missed == 1 {
+				c.Leader()
+			}
+			for _, m := range c.Servers[:missed] {
+				c.Restart(m)
+			}
+			c.Leader()
+		})
+	}
+}
+
+func TestServerJoinsAtItsSecondStart(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1, nil)
+	c.Stop(c.Servers[0])
+	joiner := c.Join("server-2")
+	c.Stop(joiner)
+	c.Restart(joiner)
+	c.Restart(c.Servers[0])
+	wait.Until(t, "the new server is ready", joiner.Server.Ready)
 }
 
 func TestStartRejectsForeignDataDir(t *testing.T) {

@@ -32,6 +32,8 @@ const (
 	helloTimeout  = 2 * time.Second
 	// joinTimeout bounds one attempt, which includes catching up with the log.
 	joinTimeout = 5 * time.Minute
+	// bootstrapIndex is the index of the entry with the first configuration. Only a leader adds later ones.
+	bootstrapIndex = 1
 )
 
 // A Peer is one of the initial servers of a cluster.
@@ -112,6 +114,9 @@ type Discovery struct {
 	// excludedBy tells, by server ID, whether that server's latest answer omitted this one. It is
 	// emptied when wasMember is set, so answers from before a join do not count as a removal.
 	excludedBy map[string]bool
+	// emptyLog tells, by server ID, whether that server's latest answer showed no entry after
+	// bootstrapIndex. It is kept only while the gate is closed.
+	emptyLog map[string]bool
 	// predecessor is the ID of the member that peers list at this server's address. It is never
 	// this server's own.
 	predecessor string
@@ -121,7 +126,10 @@ type Discovery struct {
 // NewDiscovery returns a Discovery. It opens cfg.Gate immediately if the replica
 // cannot have lost state.
 func NewDiscovery(cfg DiscoveryConfig) *Discovery {
-	d := &Discovery{cfg: cfg, dir: cfg.Directory, log: cfg.Logger, fatal: make(chan error, 1), excludedBy: make(map[string]bool)}
+	d := &Discovery{
+		cfg: cfg, dir: cfg.Directory, log: cfg.Logger, fatal: make(chan error, 1),
+		excludedBy: make(map[string]bool), emptyLog: make(map[string]bool),
+	}
 	cfg.Raft.SetAddress(cfg.Raft.ID(), cfg.Local.Address)
 	if cfg.Raft.HasState() || cfg.Raft.Fresh() {
 		cfg.Gate.open.Store(true)
@@ -247,6 +255,7 @@ func (d *Discovery) probeAll(ctx context.Context) {
 // probe sends one Hello and records the response.
 func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	defer panics.Recover(nil) // the next round probes again
+	current := !d.cfg.Gate.open.Load() && d.confirmLeader(ctx, address)
 	start := time.Now()
 	resp, err := d.sendHello(ctx, address, helloTimeout)
 	d.dir.recordProbe(address, start, err == nil)
@@ -286,6 +295,20 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 		}
 	}
 	d.updateStatus(resp)
+	d.decideGate(resp, current)
+}
+
+// confirmLeader reports whether the server at address is the leader and has applied every
+// entry that was committed before the call.
+func (d *Discovery) confirmLeader(ctx context.Context, address string) bool {
+	client, err := d.dir.pool.Client(address)
+	if err != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
+	_, err = client.ReadRevision(ctx, &peerv1.ReadRevisionRequest{})
+	return err == nil
 }
 
 func (d *Discovery) sendHello(ctx context.Context, address string, timeout time.Duration) (*peerv1.HelloResponse, error) {
@@ -301,8 +324,11 @@ func (d *Discovery) sendHello(ctx context.Context, address string, timeout time.
 // join sends a Join RPC to each known server until one succeeds. replaces is the ID of
 // a member to remove, or "". The leader's error takes precedence over the errors of other servers.
 func (d *Discovery) join(ctx context.Context, replaces string) error {
-	// Only the leader accepts, and it may be a server that is known only from the Hellos.
 	failure := errNoLeader()
+	if !d.cfg.Gate.open.Load() {
+		return failure // no leader has answered a Hello, and none could send its log through the gate
+	}
+	// Only the leader accepts, and it may be a server that is known only from the Hellos.
 	addresses := slices.Clone(d.cfg.Join)
 	for _, info := range d.dir.discovered() {
 		if info.GetId() != d.cfg.Raft.ID() && !slices.Contains(addresses, info.GetAddress()) {

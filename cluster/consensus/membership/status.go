@@ -27,8 +27,8 @@ type RaftGate struct {
 	Advertise string
 
 	// open never returns to false. It is set at the start if the replica has state or a new ID.
-	// With an old ID and no state, it is set when this server bootstraps the cluster, or when a
-	// member reports that the ID has never registered.
+	// With an old ID and no state, it is set when this server bootstraps the cluster, or by
+	// [Discovery.decideGate].
 	open atomic.Bool
 }
 
@@ -63,8 +63,8 @@ func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	self, peer := d.cfg.Raft.ID(), resp.GetServer()
-	d.excludedBy[peer.GetId()] = !resp.GetMember()
+	self := d.cfg.Raft.ID()
+	d.excludedBy[resp.GetServer().GetId()] = !resp.GetMember()
 	// The peer's log may be behind, so its word counts only if the local configuration agrees.
 	d.pending.Store(!resp.GetMember() && !d.cfg.Raft.IsMember())
 	for _, m := range resp.GetConfiguration() {
@@ -73,24 +73,37 @@ func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 			d.predecessor = m.GetId()
 		}
 	}
+}
+
+// decideGate decides from a peer's answer whether this server, which has an ID from an earlier start
+// but no state, has lost that state or stopped before it got any. It has lost it if it ever wrote its
+// server row. current reports that the answer reflects every committed entry. An answer that decides
+// nothing leaves the gate closed.
+func (d *Discovery) decideGate(resp *peerv1.HelloResponse, current bool) {
 	if d.cfg.Gate.open.Load() {
 		return
 	}
-	// This server has an ID from an earlier start, but no state. If it ever wrote its server row,
-	// it has lost that state. Otherwise it is taken to have stopped before it got any.
-	hadState := slices.ContainsFunc(resp.GetConfiguration(), func(m *peerv1.ServerInfo) bool {
-		return m.GetId() == self && m.GetHasState()
-	})
-	if !hadState {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	self, peer, members := d.cfg.Raft.ID(), resp.GetServer(), resp.GetConfiguration()
+	d.emptyLog[peer.GetId()] = resp.GetIndexes().GetLast() <= bootstrapIndex
+	hasRow := func(m *peerv1.ServerInfo) bool { return m.GetId() == self && m.GetHasState() }
+	mayHaveRow := func(m *peerv1.ServerInfo) bool { return m.GetId() != self && !d.emptyLog[m.GetId()] }
+	switch {
+	case len(members) == 0: // the peer knows of no cluster
+	case slices.ContainsFunc(members, hasRow):
+		// Under its old ID, this server could vote twice in one term.
+		d.fail(errs.New(codes.FailedPrecondition, "STATE_LOST",
+			"%s reports that server %s had Raft state, but data directory %s has none", peer.GetName(), self, d.cfg.DataDir).
+			WithHint("restore the files, or empty the directory, start the server and run "+
+				"`trivet admin server add %s --replaces %s`", d.cfg.Local.Address, self))
+	case current:
+		// Any other peer may lack the row only because it is behind, as all are after a restart.
 		d.cfg.Gate.open.Store(true)
-		return
+	case !slices.ContainsFunc(members, mayHaveRow):
+		// Nothing was ever committed, and the first election may need this server's vote.
+		d.cfg.Gate.open.Store(true)
 	}
-	// This server has lost its Raft state. Under its old ID, it could vote twice in one term.
-	err := errs.New(codes.FailedPrecondition, "STATE_LOST",
-		"%s reports that server %s had Raft state, but data directory %s has none", peer.GetName(), self, d.cfg.DataDir).
-		WithHint("restore the files, or empty the directory, start the server and run "+
-			"`trivet admin server add %s --replaces %s`", d.cfg.Local.Address, self)
-	d.fail(err)
 }
 
 func (d *Discovery) fail(err error) {
