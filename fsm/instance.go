@@ -82,16 +82,15 @@ func notWanted(format string, args ...any) *commandv1.Result {
 
 // assign records one node's assignment. An empty digest stops the module.
 func (t *tx) assign(module, node, digest string) {
-	old, exists := t.work.instances.get(instanceKey(module, node))
+	old, _ := t.work.Instance(module, node)
+	// Two proposers can find the same assignment due. A new generation would void the node's
+	// result for the first, and use up an attempt.
+	if !needsAssignment(old, digest) {
+		return
+	}
 	desired := deployed
 	if digest == "" {
-		if !exists {
-			return // already stopped
-		}
 		desired, digest = undeployed, old.GetDigest()
-	}
-	if old.GetGeneration() == t.revision() {
-		return // the command lists the node twice
 	}
 	row := &commandv1.InstanceRow{Module: module, Node: node, Attempts: 1}
 	if old.GetDigest() == digest && old.GetDesiredState() == desired {
