@@ -48,6 +48,7 @@ type slot struct {
 	retireTimer  <-chan time.Time // non-nil while the active process is retiring
 	suspended    bool             // no process may start
 	preparing    bool             // the active process belongs to another supervisor
+	ownsPID      bool             // the PID file is this slot's to remove
 	waiters      []func() bool    // called after each event until they return true
 
 	// Only run writes these fields, so it reads them without locking.
@@ -204,6 +205,7 @@ func (sl *slot) launch() {
 
 func (sl *slot) activate(c *child) {
 	sl.setActive(c)
+	sl.ownsPID = true
 	writing, done := context.WithTimeout(context.Background(), pidWait)
 	defer done()
 	_ = fsutil.Save(sl.pidFile(), func() error { // a node logs and retries a failure
@@ -279,12 +281,10 @@ func (sl *slot) scheduleRestart(reason string, err error, bug, stack string) {
 
 // stopAll terminates the slot's processes and waits for them.
 func (sl *slot) stopAll() {
-	if sl.active != nil { // otherwise the file may be another supervisor's
-		defer func() {
-			sl.removePID()
-			_ = fsutil.AwaitSaved(sl.pidFile()) // the next supervisor may be about to write it
-		}()
-	}
+	defer func() {
+		sl.removePID()
+		_ = fsutil.AwaitSaved(sl.pidFile()) // the next supervisor may be about to write it
+	}()
 	for _, c := range sl.children {
 		sl.logger.Info("stopping child process", "pid", c.proc.Pid)
 		_ = c.proc.Signal(syscall.SIGTERM) // it may have exited already
@@ -323,8 +323,19 @@ func (sl *slot) writePID(pid int) error {
 }
 
 func (sl *slot) removePID() {
+	if !sl.ownsPID {
+		return
+	}
+	sl.ownsPID = false
 	_ = fsutil.Save(sl.pidFile(), func() error {
 		_ = os.Remove(sl.pidFile()) // it may never have been written
 		return nil
 	})
+}
+
+// releasePID leaves the PID file for the next active process to replace, which may be another supervisor's.
+// A removal happens in the background, so it could otherwise delete the file that names that process.
+func (sl *slot) releasePID() {
+	_ = sl.call(func() error { sl.ownsPID = false; return nil }) // a stopped slot has removed the file
+	_ = fsutil.AwaitSaved(sl.pidFile())                          // a stalled disk must not prevent a hand-over
 }

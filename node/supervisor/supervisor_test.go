@@ -385,6 +385,21 @@ func TestRetireTimeout(t *testing.T) {
 	}
 }
 
+// A node changes its files in the background, so a removal could come after the successor's write.
+func TestHandOverLeavesPIDFileToSuccessor(t *testing.T) {
+	t.Parallel()
+	// The timeout makes the process exit during the hand-over, as one without connections does.
+	r := start(t, func(c *options) { c.Traffic.Policy.RetireTimeout = time.Millisecond }, "never-retire")
+	r.awaitReady()
+	first := r.awaitNewPID("")
+	if err := errors.Join(r.sup.HandOver(func() error { return nil }), r.stop()); err != nil {
+		t.Fatal(err)
+	}
+	if got := r.pid(); got != first {
+		t.Errorf("PID file = %q, want it left at %q", got, first)
+	}
+}
+
 // failHandOver retires the traffic process for a successor that then disappears.
 func (r *fixture) failHandOver() {
 	r.t.Helper()

@@ -81,6 +81,7 @@ func (s *Supervisor) handOver(send func([]podState, fileList) error) error {
 	// The successor starts its own once it has the node. Stopping these can take seconds, so it
 	// comes first, while the traffic process still accepts.
 	s.suspendAuxiliary(true)
+	s.traffic.releasePID()
 	err := s.retireTraffic()
 	if err == nil {
 		err = s.sendPods(send)
