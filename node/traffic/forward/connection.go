@@ -47,12 +47,9 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	}
 	c.awaitRoutes(ctx)
 	rules := c.pod.Routes.rulesOf(c.port())
-	if len(rules.connTaps) > 0 {
-		defer c.startTaps(ctx, rules.connTaps)()
-	}
 	probesAmongRequests := rules.probed && c.mayCarryProbes()
 	if rules.routesAll() || probesAmongRequests {
-		return c.routeRequests(ctx, rules)
+		return c.routeRequests(ctx)
 	}
 	return c.deliver(ctx)
 }
@@ -148,8 +145,7 @@ func (c *connection) fallBack(ctx context.Context, cause reason) (outcome, reaso
 	if c.released {
 		c.released = !c.pod.Acquire()
 	}
-	// A wiretap keeps the port armed while the owner is away and the application runs.
-	replaced := c.to != nil && c.to.Replace && (c.to.isReplacing() || len(c.pod.Routes.rulesOf(c.port()).connTaps) == 0)
+	replaced := c.to != nil && c.to.Replace
 	if c.to != nil {
 		c.pod.missed.add(c.to.Target, cause, replaced, 1)
 	}

@@ -77,16 +77,6 @@ func TestLevelsOfOverload(t *testing.T) {
 	}
 }
 
-func TestShortMemoryDropsCopiesButNotRequests(t *testing.T) {
-	t.Parallel()
-	p := newPod(newForwarder(t, limit.Usage{Memory: 0.85}))
-	tap := filterRule(t, "tap", devIsMe)
-	tap.Wiretap = true
-	p.SetRules([]Rule{tap, filterRule(t, "header", devIsMe)}, nil)
-	checkRoute(t, newRouter(t, p), "/", "X-Dev: me", decision{To: "header", Diverted: true, Private: true})
-	checkMissed(t, p, "tap copy_dropped 1 dropped")
-}
-
 func TestProbeSlotIsNotLentToClient(t *testing.T) {
 	t.Parallel()
 	p := newPod(newForwarder(t, limit.Usage{Memory: 0.95}))

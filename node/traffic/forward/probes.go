@@ -4,7 +4,6 @@ package forward
 
 import (
 	"context"
-	"slices"
 
 	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/httproute"
@@ -81,7 +80,7 @@ func (s inbound) resolveProbe(route *probes.Route) httproute.Destination {
 		if rules.plain != nil {
 			s.pod.Warn(rules.plain.Target, w)
 		}
-		for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
+		for _, rr := range rules.filters {
 			s.pod.Warn(rr.Target, w)
 		}
 	}

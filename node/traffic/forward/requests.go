@@ -65,7 +65,7 @@ func (c *connection) newRouter(ctx context.Context) *requestRouter {
 }
 
 // routeRequests serves the connection per request until it closes.
-func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outcome, reason) {
+func (c *connection) routeRequests(ctx context.Context) (outcome, reason) {
 	// Any request may need the backend, but a WebSocket must not keep it open after its agent.
 	stale, release := c.pod.Routes.fresh.ctx, sync.OnceFunc(c.pod.Release)
 	c.released = true
@@ -78,20 +78,9 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
 		Memory: c.forwarder.memoryLevel, Shed: isShedding, OnPanic: c.pod.recordPanic,
-		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
+		Drain: c.pod.Routes.retired, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
 	})
 	return outcomeRouted, reasonClean
-}
-
-// startTaps copies the connection's input to taps until finish is called.
-func (c *connection) startTaps(ctx context.Context, taps []*httproute.Tap) (finish func()) {
-	r := c.newRouter(ctx)
-	conn, finishCopies := httproute.TapConn(ctx, c.conn, taps, r.Dial)
-	c.conn = conn
-	return func() {
-		finishCopies()
-		r.legs.Wait()
-	}
 }
 
 // Route implements httproute.Router.
@@ -111,16 +100,13 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 		return httproute.Decision{To: nowhere{}}
 	}
 	isLink := func(rr *ruleRoute) bool { return rr.Filter.IsLink(req) }
-	if slices.ContainsFunc(rules.filters, isLink) || slices.ContainsFunc(rules.requestTaps, isLink) {
+	if slices.ContainsFunc(rules.filters, isLink) {
 		return httproute.Decision{To: linkServer{}, Diverted: true}
 	}
 	taker := r.matchFilters(rules.filters, req)
 	if taker != nil {
 		// A cache tells requests apart by their URLs, and would give this response to everybody.
 		d.To, d.Diverted, d.Private = taker.route, true, taker.Filter.HasHeaders()
-	}
-	d.Taps = r.matchTaps(rules, req, d.To)
-	if taker != nil {
 		r.forwarder.cfg.Meter.countRequest(taker.Intercept)
 		metrics.matchedRequests.Inc()
 		return d
@@ -200,14 +186,14 @@ func (r *requestRouter) observeSpliced(cause string) {
 	if rules.plain == nil && r.probe.Load() == nil {
 		r.pod.spliced.Store(r.owner, contentNotHTTP)
 	}
-	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
+	for _, rr := range rules.filters {
 		r.pod.RecordUnreadable(rr.Rule, cause)
 	}
 }
 
 func (r *requestRouter) observeUnread(traffic string) {
 	rules := r.pod.Routes.rulesOf(r.port())
-	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
+	for _, rr := range rules.filters {
 		r.pod.missed.add(rr.Target, reasonHeadLimit, false, 1)
 		r.pod.Warn(rr.Target, Warning{
 			Message: fmt.Sprintf("port %d receives %s, which cannot be checked and go to the pod", r.dst.Port(), traffic),

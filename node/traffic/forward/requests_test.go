@@ -11,18 +11,15 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/internal/http/http1"
-	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/limit"
 	"trivet/node/traffic/httproute"
-	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // A decision is an httproute.Decision with names for its destinations.
 type decision struct {
 	To                string
 	Diverted, Private bool
-	Taps              []string
 }
 
 func nameOf(to httproute.Destination) string {
@@ -50,10 +47,6 @@ func checkRoute(t *testing.T, r *requestRouter, target, field string, want decis
 	}
 	d := r.Route(&req)
 	got := decision{To: nameOf(d.To), Diverted: d.Diverted, Private: d.Private}
-	for _, tap := range d.Taps {
-		got.Taps = append(got.Taps, nameOf(tap.To))
-	}
-	slices.Sort(got.Taps)
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("decision about %s with %q (-want +got):\n%s", target, field, diff)
 	}
@@ -119,55 +112,5 @@ func TestPausedApplicationGetsNoRequest(t *testing.T) {
 		target.Replace, target.Transport = true, transport
 		p.Routes.SetAway(takePort(p, target), true)
 		checkRoute(t, newRouter(t, p), "/", "", want)
-	}
-}
-
-func TestCatchSeesOnlyApplication(t *testing.T) {
-	t.Parallel()
-	p := newPod(newForwarder(t, limit.Usage{}))
-	r, tap, catch := newRouter(t, p), filterRule(t, "tap", nil, ":path-prefix:/api"), filterRule(t, "catch", nil)
-	failures, err := httpcatch.Parse(&nodev1.Catch{Statuses: []string{"5xx"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	tap.Wiretap, catch.Wiretap, catch.Catch = true, true, failures
-	p.SetRules([]Rule{tap, catch, filterRule(t, "header", devIsMe)}, nil)
-
-	checkRoute(t, r, "/", "", decision{To: "application", Taps: []string{"catch"}})
-	checkRoute(t, r, "/api", "", decision{To: "application", Taps: []string{"catch", "tap"}})
-	checkRoute(t, r, "/api", "X-Dev: me", decision{To: "header", Diverted: true, Private: true, Taps: []string{"tap"}})
-	if got := p.Warnings("catch"); got != nil {
-		t.Errorf("warnings while the application gets requests: %v", got)
-	}
-	takePort(p, targetOf("port"))
-	checkRoute(t, r, "/", "", decision{To: "port"})
-	if got := p.Warnings("catch"); len(got) != 1 {
-		t.Errorf("warnings once the port is taken: %v, want one", got)
-	}
-}
-
-func TestCallersReconnectWhenRoutingEnds(t *testing.T) {
-	t.Parallel()
-	for name, tt := range map[string]struct {
-		change func(*Pod)
-		drains bool
-	}{
-		"another filter": {func(p *Pod) { p.SetRules([]Rule{filterRule(t, "b", devIsMe)}, nil) }, false},
-		"port is kept":   {func(p *Pod) { p.SetRules(nil, []Port{podPort}) }, false},
-		"no filter":      {func(p *Pod) { p.SetRules(nil, nil) }, true},
-		"hand-over":      {func(p *Pod) { p.Routes.retire() }, true},
-	} {
-		p := newPod(newForwarder(t, limit.Usage{}))
-		p.SetRules([]Rule{filterRule(t, "a", devIsMe)}, nil)
-		drain, drains := p.Routes.rulesOf(podPort).drain, false
-		tt.change(p)
-		select {
-		case <-drain:
-			drains = true
-		default:
-		}
-		if drains != tt.drains {
-			t.Errorf("%s: callers are asked to reconnect: %v, want %v", name, drains, tt.drains)
-		}
 	}
 }

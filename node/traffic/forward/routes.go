@@ -93,18 +93,19 @@ type Routes struct {
 	lifetimes map[string]lifetime // guarded by mu; by intercept
 	changed   notify.Signal       // broadcast under mu
 
-	rules   map[string]*ruleRoute  // guarded by mu; by intercept
-	kept    []Port                 // guarded by mu
-	probed  []Port                 // guarded by mu
-	drains  map[Port]chan struct{} // guarded by mu; the drains in progress
-	retired bool                   // guarded by mu
+	rules  map[string]*ruleRoute // guarded by mu; by intercept
+	kept   []Port                // guarded by mu
+	probed []Port                // guarded by mu
+	// retired is closed when the table gets no more updates.
+	retired  chan struct{}
+	retiring sync.Once
 	// fresh ends idleGrace after the table is retired.
 	fresh     lifetime
 	published atomic.Pointer[map[Port]*portRules]
 }
 
 func newRoutes() *Routes {
-	r := &Routes{byPort: map[Port]*Route{}, lifetimes: map[string]lifetime{}}
+	r := &Routes{byPort: map[Port]*Route{}, lifetimes: map[string]lifetime{}, retired: make(chan struct{})}
 	r.fresh.ctx, r.fresh.cancel = context.WithCancel(context.Background())
 	r.publishLocked()
 	return r

@@ -5,12 +5,10 @@ package forward
 import (
 	"cmp"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
-	"trivet/node/traffic/httproute"
 )
 
 // idleGrace is how long the routed connections of a retired table may wait for a response
@@ -44,9 +42,6 @@ func (r Rule) Equal(o Rule) bool {
 type ruleRoute struct {
 	Rule
 	route *Route
-	tap   *httproute.Tap // nil unless Wiretap is set
-	// held counts the copies of a catch that wait for its client.
-	held atomic.Int64
 }
 
 // portRules is an immutable view of all that applies to a port.
@@ -56,20 +51,17 @@ type portRules struct {
 	// kept is set if the port is routed per request in expectation of a filter.
 	kept bool
 	// filters are in the order in which they are tried.
-	filters, requestTaps []*ruleRoute
-	connTaps             []*httproute.Tap
+	filters []*ruleRoute
 	// plain takes the remaining traffic. If it is nil, the application does.
 	plain *Route
 	// targets lists all intercepts of the port.
 	targets []Target
-	// drain is closed when the port no longer needs routing per request.
-	drain chan struct{}
 }
 
 var noRules = new(portRules)
 
 // routesAll reports whether all new connections are routed per request.
-func (p *portRules) routesAll() bool { return p.kept || len(p.filters)+len(p.requestTaps) > 0 }
+func (p *portRules) routesAll() bool { return p.kept || len(p.filters) > 0 }
 
 // rulesOf takes no lock, because it is called for every request.
 func (r *Routes) rulesOf(port Port) *portRules { return cmp.Or((*r.published.Load())[port], noRules) }
@@ -91,14 +83,7 @@ func (p *Pod) SetRules(rules []Rule, kept []Port) {
 			delete(r.rules, rule.Intercept)
 			continue
 		}
-		rr := &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
-		if rule.Wiretap {
-			rr.tap = &httproute.Tap{To: rr, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
-		}
-		if rule.Catch != nil {
-			rr.tap.Catch = &httproute.Catch{Condition: rule.Catch, OnUnsearched: func() { p.Warn(rule.Target, unsearched) }}
-		}
-		next[rule.Intercept] = rr
+		next[rule.Intercept] = &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
 	}
 	r.kept = kept
 	r.replaceRulesLocked(next)
@@ -131,13 +116,10 @@ func (r *Routes) LookupRule(intercept string) *Route {
 // retire asks the callers of routed connections to reconnect, because the table gets no
 // more updates.
 func (r *Routes) retire() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !r.retired {
-		r.retired = true
+	r.retiring.Do(func() {
+		close(r.retired)
 		time.AfterFunc(idleGrace, r.fresh.cancel)
-		r.notifyLocked()
-	}
+	})
 }
 
 // publishLocked rebuilds the views that rulesOf returns.
@@ -159,38 +141,17 @@ func (r *Routes) publishLocked() {
 	for _, rr := range r.rules {
 		of(rr.Port).add(rr)
 	}
-	drains := map[Port]chan struct{}{}
-	for port, p := range next {
+	for _, p := range next {
 		slices.SortFunc(p.filters, func(a, b *ruleRoute) int {
 			return cmp.Or(a.Filter.Compare(b.Filter.Shape), cmp.Compare(a.Intercept, b.Intercept))
 		})
-		p.drain = make(chan struct{})
-		perRequest := p.probed || p.routesAll()
-		if r.retired || !perRequest {
-			close(p.drain)
-			continue
-		}
-		// Connections that are already routed wait on the port's existing channel.
-		p.drain = cmp.Or(r.drains[port], p.drain)
-		drains[port] = p.drain
-		delete(r.drains, port)
 	}
 	r.published.Store(&next)
-	// The remaining ports have lost their last reason for routing per request.
-	for _, drain := range r.drains {
-		close(drain)
-	}
-	r.drains = drains
 }
 
 func (p *portRules) add(rr *ruleRoute) {
 	p.targets = append(p.targets, rr.Target)
-	switch {
-	case !rr.Wiretap:
+	if !rr.Wiretap {
 		p.filters = append(p.filters, rr)
-	case rr.ReadsRequests():
-		p.requestTaps = append(p.requestTaps, rr)
-	default:
-		p.connTaps = append(p.connTaps, rr.tap)
 	}
 }

@@ -22,7 +22,4 @@
 //
 // Each connection and stream has buffers of a fixed size, so a slow reader stops only its own
 // sender. HTTP/2 callers, which can add streams, are also subject to [Options.Memory].
-//
-// A [Tap] receives copies of requests or connections, and drops them rather than wait. With a
-// [Catch], it receives whole exchanges, and only the exchanges with a selected outcome.
 package httproute

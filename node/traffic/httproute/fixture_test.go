@@ -20,16 +20,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const testTimeout = 30 * time.Second
 
-// A fixture routes requests with an X-Dev header to dev and all others to app. Requests
-// with an X-Tap header are copied to dev, and those with an X-Catch header are offered to catch.
+// A fixture routes requests with an X-Dev header to dev and all others to app.
 type fixture struct {
-	unsearched      atomic.Int64
 	t               testing.TB
 	front, app, dev *net.TCPListener
-	tap             *Tap
-	catch           atomic.Pointer[Tap]
-	caught          chan *Caught
-	dropped         atomic.Int64
 	events          sync.Map
 	memory          atomic.Int64 // a MemoryLevel
 	// shed is the result of Options.Shed. While appStalled is set, dials of app wait.
@@ -46,8 +40,6 @@ type fixture struct {
 
 func newFixture(t testing.TB) *fixture {
 	f := &fixture{t: t, front: listen(t), app: listen(t), dev: listen(t), drain: make(chan struct{})}
-	f.tap = &Tap{To: f.dev, OnDrop: func() { f.dropped.Add(1) }}
-	f.caught = make(chan *Caught)
 	ctx, stop := context.WithCancel(context.Background())
 	idle, closeIdle := context.WithCancel(context.Background())
 	f.stop, f.closeIdle = stop, closeIdle
@@ -66,9 +58,6 @@ func newFixture(t testing.TB) *fixture {
 		f.front.Close()
 		stop()
 		wg.Wait()
-		if n := f.tap.bytes.Load(); n != 0 {
-			t.Errorf("the connections have ended, but the tap still counts %d bytes", n)
-		}
 	})
 	return f
 }
@@ -86,13 +75,8 @@ func (f *fixture) Route(req *http1.Request) Decision {
 	if delay := f.beforeRoute.Load(); delay != nil {
 		(*delay)()
 	}
-	switch {
-	case req.Get("x-dev") != nil:
+	if req.Get("x-dev") != nil {
 		return Decision{To: f.dev, Diverted: true}
-	case req.Get("x-catch") != nil:
-		return Decision{To: f.app, Taps: []*Tap{f.catch.Load()}}
-	case req.Get("x-tap") != nil:
-		return Decision{To: f.app, Taps: []*Tap{f.tap}}
 	}
 	return Decision{To: f.app}
 }
@@ -114,15 +98,6 @@ func (f *fixture) Dial(ctx context.Context, to Destination) (net.Conn, error) {
 		conn = (*replace)(conn)
 	}
 	return conn, err
-}
-
-func (f *fixture) SendCaught(ctx context.Context, _ Destination, c *Caught) error {
-	select {
-	case f.caught <- c:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 func (f *fixture) wantEvent(e Event) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -31,13 +30,11 @@ const (
 // An exchange is a request that awaits its response.
 type exchange struct {
 	head, connect, upgrade, close bool
-	recordings                    recordings
 }
 
-func newExchange(req *http1.Request, diverted bool, recorded recordings) exchange {
+func newExchange(req *http1.Request, diverted bool) exchange {
 	return exchange{
-		recordings: recorded,
-		head:       string(req.Method) == http.MethodHead, connect: string(req.Method) == http.MethodConnect,
+		head: string(req.Method) == http.MethodHead, connect: string(req.Method) == http.MethodConnect,
 		upgrade: req.Upgrade != nil && (!diverted || !mentionsH2C(req.Upgrade)), close: req.Close,
 	}
 }
@@ -137,8 +134,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 			d = c.router.Route(&c.req)
 			c.req.DropFields()
 		}
-		recorded := c.startRecordings(ctx, d, false, false)
-		b := c.admit(ctx, d, recorded, early)
+		b := c.admit(ctx, d, early)
 		if b == nil {
 			return nil
 		}
@@ -147,7 +143,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 				return err
 			}
 		}
-		if err := c.copyRequest(ctx, b, d, recorded); err != nil {
+		if err := c.copyRequest(b, d); err != nil {
 			return err
 		}
 		if c.endUpload() {
@@ -214,13 +210,8 @@ func (c *http1Conn) passUnread(isSlow bool) Decision {
 }
 
 // admit waits until the request may be sent, adds it to the pending requests and returns
-// its backend. If the connection is ending, it discards recorded and returns nil.
-func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, early *earlyConn) (b *backend) {
-	defer func() {
-		if b == nil {
-			recorded.discard()
-		}
-	}()
+// its backend. If the connection is ending, it returns nil.
+func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *backend {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.admitting = true
@@ -237,7 +228,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, 
 		c.switchBackendLocked(ctx, d, early)
 	}
 	req := &c.req
-	c.pending = append(c.pending, newExchange(req, d.Diverted, recorded))
+	c.pending = append(c.pending, newExchange(req, d.Diverted))
 	c.current.diverted = d.Diverted
 	c.admitting, c.uploading = false, true
 	// Buffered bytes beyond this request's body belong to the next request.
@@ -317,30 +308,19 @@ func (c *http1Conn) copyLongHead(b *backend) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := len(c.pending); n > 0 { // the server may have refused it already
-		c.pending[n-1] = newExchange(&c.req, false, nil)
+		c.pending[n-1] = newExchange(&c.req, false)
 	}
 	return nil
 }
 
-// copyRequest forwards c.req with its body to b, and copies it to the taps.
-func (c *http1Conn) copyRequest(ctx context.Context, b *backend, d Decision, recorded recordings) error {
-	var w io.Writer = b
-	var taps copies
-	if len(d.Taps) > 0 {
-		taps = startCopies(ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP1(string(c.req.Method) == http.MethodHead))
-		if len(recorded) > 0 {
-			taps = append(taps, &http1Recorder{recordings: recorded, head: requestHead})
-		}
-		w = io.MultiWriter(taps, b)
-	}
+// copyRequest forwards c.req with its body to b.
+func (c *http1Conn) copyRequest(b *backend, d Decision) error {
 	if d.Diverted && mentionsH2C(c.req.Upgrade) {
 		// The connection must not move to a protocol that the default destination may not speak.
-		_, _ = w.Write(c.req.Replace("upgrade", ""))
+		_, _ = b.Write(c.req.Replace("upgrade", ""))
 		c.in.SkipHead()
 	}
-	err := c.in.CopyMessage(w, c.req.BodyLength)
-	taps.finish(err)
-	return err
+	return c.in.CopyMessage(b, c.req.BodyLength)
 }
 
 func mentionsH2C(upgrade []byte) bool {
@@ -352,7 +332,6 @@ func (c *http1Conn) awaitEnd(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	malformed, isMalformed := errors.AsType[*http1.Error](err)
-	c.noteCallerLeftLocked()
 	switch {
 	case c.ending != endNotYet:
 		// The ending has interrupted the read, so err means nothing.
@@ -367,12 +346,6 @@ func (c *http1Conn) awaitEnd(err error) {
 		c.endLocked(endClose)
 	default:
 		c.endLocked(endReset)
-	}
-}
-
-func (c *http1Conn) noteCallerLeftLocked() {
-	for _, ex := range c.pending {
-		ex.recordings.noteCallerLeft()
 	}
 }
 
@@ -431,9 +404,6 @@ func (c *http1Conn) endLocked(e ending) {
 		return
 	}
 	c.ending = e
-	for _, ex := range c.pending {
-		ex.recordings.endResponse(false)
-	}
 	c.changed.Broadcast()
 	deadline := time.Now()
 	switch {
@@ -486,9 +456,6 @@ func (c *http1Conn) abort() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closeIfIdleLocked()
-	for _, ex := range c.pending {
-		ex.recordings.discard() // the outcome would be the router's doing
-	}
 	if c.ending == endClose {
 		c.closeCleanly()
 	} else {

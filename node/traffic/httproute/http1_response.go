@@ -154,23 +154,16 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	// The mutex is released for the write, and no request may be admitted behind a last response.
 	c.closing = end != endNotYet
 	var err error
-	recorded := ex.recordings
-	if resp.IsInterim() {
-		recorded = nil
-	}
 	c.respondLocked(func() {
 		head := b.rewriteHead(announce)
-		out := recorded.teeResponse(c.out, resp, head != nil)
 		if head != nil {
 			b.in.SkipHead()
 			if _, err = c.out.Write(head); err != nil {
-				recorded.noteCallerLeft()
 				return
 			}
 		}
-		err = b.in.CopyMessage(out, length)
+		err = b.in.CopyMessage(c.out, length)
 	})
-	recorded.endResponse(err == nil)
 	switch {
 	case errors.Is(err, io.ErrUnexpectedEOF) && !b.diverted:
 		c.closeAfterResponseLocked() // as the application has; the framing shows that the response is cut
@@ -246,7 +239,6 @@ func (c *http1Conn) dropLocked(b *backend) {
 	_ = b.conn.Close()
 	for b == c.current && len(c.pending) > 0 && c.ending == endNotYet {
 		ex := c.pending[0]
-		ex.recordings.endResponse(false)
 		c.router.Observe(BadGateway)
 		c.respondLocked(func() { c.writeError(http.StatusBadGateway, explainBadGateway(b.diverted), ex) })
 		c.completeLocked()

@@ -10,7 +10,6 @@ import (
 	"testing/iotest"
 
 	"trivet/internal/http/http1"
-	"trivet/test/kit/wait"
 )
 
 const (
@@ -326,34 +325,6 @@ func TestSlowCallerIsRouted(t *testing.T) {
 			f.accept(f.dev, marked).pass(caller, devOK)
 			app.expectEOF()
 		})
-	}
-}
-
-func TestTapNeverBlocks(t *testing.T) {
-	f, caller, app := start(t)
-	const head = "PUT / HTTP/1.1\r\nX-Tap: 1\r\nContent-Length: %d\r\n\r\n"
-	small := fmt.Sprintf(head, 1) + "x"
-	caller.pass(app, small)
-	tap := f.accept(f.dev, small)
-	tap.send(devOK)
-	tap.expectEOF()
-	app.pass(caller, ok)
-
-	large, piece := fmt.Sprintf(head, 2*MaxTapBytes), strings.Repeat("x", 32<<10)
-	caller.pass(app, large)
-	tap = f.accept(f.dev, large) // and stops reading
-	for range 2 * MaxTapBytes / len(piece) {
-		caller.pass(app, piece)
-	}
-	app.pass(caller, ok)
-	wait.For(t, testTimeout, "the copy is dropped", func() error {
-		if got := [3]int64{f.dropped.Load(), f.tap.copies.Load(), f.tap.bytes.Load()}; got != [3]int64{1, 0, 0} {
-			return fmt.Errorf("dropped, copies and bytes = %v", got)
-		}
-		return nil
-	})
-	if _, err := io.Copy(io.Discard, tap); err == nil {
-		t.Error("truncated copy ended cleanly")
 	}
 }
 

@@ -194,30 +194,9 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer c.releasePool(p, d)
 
-	var taps copies
-	recorded := c.startRecordings(c.ctx, d, true, isGRPC(r.Header))
-	if len(recorded) > 0 {
-		taps = append(taps, recorded.recordHTTP2Request(r))
-		defer func() {
-			// If the response has not ended, a write to the caller has aborted the handler.
-			recorded.noteCallerLeft()
-			recorded.endResponse(false)
-		}()
-	}
-	// The other taps have no catch, and get the request as it arrives.
-	if len(d.Taps) > len(recorded) {
-		taps = append(taps, startCopies(c.ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP2(r))...)
-	}
-	body := startUpload(r, taps)
+	body := startUpload(r)
 	defer body.stop()
-	err := p.forward(w, r, recorded, body)
-	switch {
-	case c.ctx.Err() != nil:
-		recorded.discard() // the outcome is the router's doing
-	case r.Context().Err() != nil:
-		recorded.noteCallerLeft()
-	}
-	recorded.endResponse(err == nil)
+	err := p.forward(w, r, body)
 	if err != nil {
 		c.passFailure(w, r, d.Diverted, err)
 	}

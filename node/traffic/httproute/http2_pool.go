@@ -94,16 +94,16 @@ func newPool(c *http2Conn, d Decision) *pool {
 
 // forward proxies a request. It has written nothing if it returns an error other
 // than errCutResponse.
-func (p *pool) forward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
+func (p *pool) forward(w http.ResponseWriter, r *http.Request, body *upload) error {
 	for attempt := 1; ; attempt++ {
-		err := p.tryForward(w, r, recorded, body)
+		err := p.tryForward(w, r, body)
 		if err == nil || attempt == maxAttempts || errors.Is(err, errCutResponse) || !isUnprocessed(err) || !body.rewind() {
 			return err
 		}
 	}
 }
 
-func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
+func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, body *upload) error {
 	m, err := p.reserve(r.Context())
 	if err != nil {
 		return err
@@ -117,7 +117,6 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recor
 	}
 	body.commit()
 	p.answered.Store(true)
-	recorded.recordHTTP2Response(resp)
 	if p.private && !isStale(m.raw) {
 		makeHeaderPrivate(resp.Header)
 	}

@@ -187,23 +187,6 @@ func TestBreakpointDelaysNobodyElse(t *testing.T) {
 	checkApp()
 }
 
-func TestHTTP2Tap(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	copied := make(chan []byte, 1)
-	serveH2C(t, f.app, echo)
-	serveH2C(t, f.dev, func(_ http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		copied <- body
-	})
-	if got := post(t.Context(), f.call("").startHTTP2(), "X-Tap", strings.NewReader("body")); got != "200 body" {
-		t.Fatal(got)
-	}
-	if got := <-copied; string(got) != "body" {
-		t.Errorf("copy = %q", got)
-	}
-}
-
 // A framePeer is a peer that speaks HTTP/2 frame by frame.
 type framePeer struct {
 	*http2.Framer

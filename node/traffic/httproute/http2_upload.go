@@ -38,10 +38,9 @@ type upload struct {
 	err                error
 }
 
-// startUpload starts reading the body of r, and copies it to taps.
-func startUpload(r *http.Request, taps copies) *upload {
+// startUpload starts reading the body of r.
+func startUpload(r *http.Request) *upload {
 	if r.ContentLength == 0 && len(r.Trailer) == 0 {
-		taps.finish(nil)
 		return nil
 	}
 	u := &upload{req: r, declared: r.Trailer.Clone()}
@@ -49,15 +48,14 @@ func startUpload(r *http.Request, taps copies) *upload {
 	u.pumping.Go(func() {
 		defer panics.Recover(func(err error) {
 			u.update(func() { u.err = err })
-			taps.finish(err)
 		})
-		taps.finish(u.pump(taps))
+		_ = u.pump()
 	})
 	return u
 }
 
 // pump returns nil if it has read the whole body.
-func (u *upload) pump(taps copies) error {
+func (u *upload) pump() error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for size := 512; u.err == nil; {
@@ -78,7 +76,6 @@ func (u *upload) pump(taps copies) error {
 		var err error
 		runUnlocked(&u.mu, func() {
 			n, err = u.req.Body.Read(free)
-			_, _ = taps.Write(free[:n])
 		})
 		u.data, u.err = u.data[:len(u.data)+n], err
 		u.changed.Broadcast()

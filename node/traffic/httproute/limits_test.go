@@ -2,7 +2,6 @@ package httproute
 
 import (
 	"fmt"
-	"io"
 	"runtime"
 	"strings"
 	"testing"
@@ -113,19 +112,4 @@ func TestIdleConnectionKeepsNoPeakMemory(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// It is not parallel, because it measures the heap.
-func TestAlmostDrainedCopyKeepsNoPeakMemory(t *testing.T) {
-	const size = 8 << 20
-	before, q := heap(), &queue{tap: new(Tap)}
-	q.changed.L = &q.mu
-	q.push(make([]byte, size))
-	if _, err := io.CopyN(io.Discard, q, size-1); err != nil {
-		t.Fatal(err)
-	}
-	if kept := heap() - before; kept > size/4 {
-		t.Errorf("one queued byte keeps %d KiB", kept>>10)
-	}
-	_ = q.Close()
 }

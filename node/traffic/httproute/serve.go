@@ -24,8 +24,6 @@ type Decision struct {
 	// Private keeps the response out of shared caches, unless it comes from a connection that is
 	// stale (see [Router.Dial]). It must be the same in all decisions for To.
 	Private bool
-	// Taps receive a copy of the request.
-	Taps []*Tap
 }
 
 // A Router directs the traffic of one caller. Its answers may change at any time, and
@@ -39,9 +37,6 @@ type Router interface {
 	// outlasts ctx, and must support deadlines. If it has a method
 	// Stale() bool, it gets no further requests once that returns true.
 	Dial(ctx context.Context, to Destination) (net.Conn, error)
-	// SendCaught delivers an exchange to the destination of a [Tap] that has a [Catch]. It
-	// may modify c, and must not retain it.
-	SendCaught(ctx context.Context, to Destination, c *Caught) error
 	// Observe reports an event. It must not block.
 	Observe(Event)
 }
@@ -105,8 +100,8 @@ type serveState struct {
 	workers sync.WaitGroup
 }
 
-// Serve takes ownership of caller and routes its traffic until it ends and all copies
-// for taps are finished. When ctx is done, exchanges in progress are reset.
+// Serve takes ownership of caller and routes its traffic until it ends.
+// When ctx is done, exchanges in progress are reset.
 func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
