@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/netns"
+	"trivet/node/traffic/sniff"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 )
@@ -112,6 +113,9 @@ func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from ne
 		if err := bind(c, src); err != nil {
 			return err
 		}
+		if err := hide(c, dst.Addr()); err != nil {
+			return err
+		}
 		unexempt, err := p.exempt(src, dst)
 		if err != nil {
 			return err
@@ -132,6 +136,12 @@ func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from ne
 		return steal.App{}, err
 	}
 	return steal.App{Conn: &appConn{conn.(*net.TCPConn), release}, SourceErr: srcErr}, nil
+}
+
+// hide keeps a connection from catches and wiretaps, which see its requests on their way to the node.
+func hide(c syscall.RawConn, dst netip.Addr) (err error) {
+	controlErr := c.Control(func(fd uintptr) { err = sniff.Hide(int(fd), dst.Is4()) })
+	return errors.Join(controlErr, err)
 }
 
 // An appConn releases its kernel state when it is closed.

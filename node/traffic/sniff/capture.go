@@ -1,0 +1,128 @@
+//go:build linux
+
+package sniff
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/gopacket/gopacket/afpacket"
+
+	"trivet/internal/sys/netns"
+)
+
+// AdvanceInterval is the longest time between two calls of [Handler.Advance], unless the reader is behind.
+const AdvanceInterval = 100 * time.Millisecond
+
+const (
+	// blockBytes is the unit in which the kernel hands packets over. The end of a larger packet is a gap.
+	blockBytes = 256 << 10
+	// loopbackIndex is the same in every namespace.
+	loopbackIndex = 1
+)
+
+// Config configures a [Capture].
+type Config struct {
+	Port uint16
+	// Addrs, unless it is empty, lists the server's addresses. It must be set in a namespace that
+	// forwards the packets of others, such as the host's.
+	Addrs []netip.Addr
+	// RingBytes is the size of the ring, which is at least 1 MiB.
+	RingBytes int
+	// BlockTimeout is how long the kernel may keep a packet to fill a block, at least 1 ms. Each
+	// timeout uses up 256 KiB of the ring until it is read.
+	BlockTimeout time.Duration
+	// Eager reports a drained ring at once, and then looks again after BlockTimeout. Otherwise the
+	// reader waits for packets, and reports it only after an [AdvanceInterval] without any.
+	Eager bool
+}
+
+// A Capture holds the copies of a port's packets.
+type Capture struct {
+	cfg     Config
+	socket  *afpacket.TPacket
+	started time.Time
+	// drops is the kernel's wrapping count at the last reading.
+	drops uint32
+}
+
+// Open starts copying, which needs CAP_NET_RAW. The caller may close ns afterwards, and must
+// close the Capture.
+func Open(ns *netns.Handle, cfg Config) (*Capture, error) {
+	filter, err := newFilter(cfg.Port)
+	if err != nil {
+		return nil, fmt.Errorf("assemble packet filter: %w", err)
+	}
+	wait := AdvanceInterval
+	if cfg.Eager {
+		wait = 0
+	}
+	c := &Capture{cfg: cfg}
+	err = ns.Do(func() (err error) {
+		c.socket, err = afpacket.NewTPacket(afpacket.TPacketVersion3, afpacket.SocketDgram,
+			afpacket.OptBlockSize(blockBytes), afpacket.OptNumBlocks(cfg.RingBytes/blockBytes),
+			afpacket.OptBlockTimeout(cfg.BlockTimeout), afpacket.OptPollTimeout(wait))
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("open packet socket: %w", err)
+	}
+	if err := c.socket.SetBPF(filter); err != nil {
+		c.Close()
+		return nil, fmt.Errorf("attach packet filter: %w", err)
+	}
+	c.countDrops() // of packets that the filter would have refused
+	c.started = time.Now()
+	return c, nil
+}
+
+// Close stops copying. It must not be called during Run.
+func (c *Capture) Close() { c.socket.Close() }
+
+// Run passes the packets to h until ctx is done, and then closes all Streams. It returns nil in
+// that case. After a panic of h, it may be called again.
+func (c *Capture) Run(ctx context.Context, h Handler) error {
+	t := newTable(c.cfg, h, c.started)
+	defer func() { c.started = time.Now() }()
+	defer t.closeAll()
+	var p packet
+	for advanced := time.Now(); ; {
+		data, info, err := c.socket.ZeroCopyReadPacketData()
+		progress := Progress{Time: info.Timestamp}
+		switch {
+		case errors.Is(err, afpacket.ErrTimeout):
+			progress = Progress{Time: time.Now().Round(0), Drained: true}
+		case err != nil:
+			return fmt.Errorf("read packets: %w", err)
+		case p.decode(data, info.Length):
+			p.loopback, p.time = info.InterfaceIndex == loopbackIndex, info.Timestamp
+			t.add(&p)
+		}
+		// The clock may be set back.
+		if !progress.Drained && progress.Time.Sub(advanced).Abs() < AdvanceInterval {
+			continue
+		}
+		advanced, progress.Dropped = progress.Time, c.countDrops()
+		t.advance(progress)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if progress.Drained && c.cfg.Eager {
+			time.Sleep(c.cfg.BlockTimeout)
+		}
+	}
+}
+
+// countDrops returns the number of packets that have found the ring full since the previous call.
+func (c *Capture) countDrops() uint64 {
+	_, stats, err := c.socket.SocketStats()
+	if err != nil {
+		return 0 // the next reading catches up
+	}
+	before := c.drops
+	c.drops = uint32(stats.Drops())
+	return uint64(c.drops - before)
+}
