@@ -1,7 +1,7 @@
 // Package http1 finds the heads and boundaries of HTTP/1.x messages without changing
 // their bytes, and without allocating per message.
 //
-// Requests are parsed strictly: any framing that two servers could read differently
-// is an [*Error]. Responses may also use bare LF and folded lines, as clients accept
-// both. Targets and field values are not interpreted beyond that.
+// A request whose end two servers could find in different places is an [*Error]. Other oddities
+// are accepted: bare LF ends a line of a head, and a line that is folded or no field is left out
+// of the fields. Targets and field values are not interpreted.
 package http1

@@ -87,10 +87,14 @@ func (r *Request) parse(raw []byte) error {
 		return err
 	}
 	r.Method, r.Target = method, target
-	f, err := r.parseFields(rest, http10, true)
+	f, err := r.parseFields(rest, http10)
 	switch {
 	case err != nil:
 		return err
+	case f.hidden:
+		return errField
+	case (f.coded || f.length > 0) && hasMixedLineEnds(trimEmptyLines(raw)):
+		return errLineEnd
 	case !f.coded:
 		r.BodyLength = f.length
 	case f.hasAmbiguousCoding(http10):
@@ -125,8 +129,8 @@ func (r *Response) parse(raw []byte) error {
 	if err != nil {
 		return err
 	}
-	f, err := r.parseFields(rest, http10, false)
-	r.Ambiguous = f.skippedLine || f.hasAmbiguousCoding(http10) || bytes.IndexByte(line, '\r') >= 0
+	f, err := r.parseFields(rest, http10)
+	r.Ambiguous = f.hidden || f.hasAmbiguousCoding(http10) || bytes.IndexByte(line, '\r') >= 0
 	switch {
 	case f.endsChunked && !http10:
 		r.length = Chunked
@@ -145,21 +149,22 @@ type framing struct {
 	coded, endsChunked bool
 	timesChunked       int
 	close, keepAlive   bool
-	skippedLine        bool
+	// hidden is set if a line that is no field could be taken for one that frames the message.
+	hidden bool
 }
 
 func (f *framing) hasAmbiguousCoding(http10 bool) bool {
 	return f.coded && (http10 || f.lengthText != nil || !f.endsChunked || f.timesChunked > 1)
 }
 
-func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error) {
-	for line, rest := cutLine(b); len(line) > 0; line, rest = cutLine(rest) {
+func (h *Head) parseFields(b []byte, http10 bool) (f framing, err error) {
+	for len(b) > 0 {
+		line, rest, folded := cutFoldedLine(b)
+		b = rest
 		field, ok := parseField(line)
 		switch {
-		case !ok && strict:
-			return f, errField
-		case !ok:
-			f.skippedLine = true
+		case !ok || folded:
+			f.hidden = f.hidden || mentionsFraming(line)
 			continue
 		case len(h.Fields) == MaxFields:
 			return f, ErrTooLarge
@@ -173,6 +178,17 @@ func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error)
 	}
 	h.Close = f.closes(http10)
 	return f, nil
+}
+
+func mentionsFraming(line []byte) bool {
+	line = bytes.ToLower(line)
+	return bytes.Contains(line, []byte("content-length")) || bytes.Contains(line, []byte("transfer-encoding"))
+}
+
+// hasMixedLineEnds reports whether only some lines end in CRLF. A server may take the others for parts of a value.
+func hasMixedLineEnds(head []byte) bool {
+	n := bytes.Count(head, []byte("\r\n"))
+	return n > 0 && n != bytes.Count(head, []byte("\n"))
 }
 
 // closes reports whether the message is the last on its connection.
@@ -258,6 +274,16 @@ func hasControl(b []byte) bool {
 func cutLine(b []byte) (line, rest []byte) {
 	line, rest, _ = bytes.Cut(b, []byte("\n"))
 	return bytes.TrimSuffix(line, []byte("\r")), rest
+}
+
+// cutFoldedLine is like cutLine, and includes the lines that continue the first (RFC 9112, section 5.2).
+func cutFoldedLine(b []byte) (line, rest []byte, folded bool) {
+	line, rest = cutLine(b)
+	for len(rest) > 0 && (rest[0] == ' ' || rest[0] == '\t') {
+		_, rest = cutLine(rest)
+		line, folded = b[:len(b)-len(rest)], true
+	}
+	return line, rest, folded
 }
 
 func trimEmptyLines(b []byte) []byte {

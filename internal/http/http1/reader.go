@@ -88,7 +88,7 @@ func (r *Reader) readHead(request bool) ([]byte, error) {
 				return nil, err
 			}
 		}
-		line, err := r.readLine(nil, request)
+		line, err := r.readLine(nil, false)
 		if err != nil {
 			return nil, err
 		}

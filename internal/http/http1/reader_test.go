@@ -18,6 +18,8 @@ const (
 
 var validRequests = []string{
 	"GET / HTTP/1.0\r\n\r\n",
+	"POST / HTTP/1.1\nContent-Length: 1\n\na",
+	post + "A: b\r\n c\r\nD e: f\r\nContent-Length: 1\r\n\r\na",
 	"\r\nGET /100% HTTP/1.1\r\nEmpty:\r\n\r\n",
 	post + "Content-Length: 2\r\ncontent-length:\t2 \r\n\r\nab",
 	post + "Transfer-Encoding: gzip, Chunked\r\n\r\n0\r\n\r\n",
@@ -41,7 +43,7 @@ var ambiguousRequests = []string{
 	post + "A: b\nContent-Length: 1\r\n\r\n",
 	post + "A: b\rContent-Length: 1\r\n\r\n",
 	"POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
-	"GET / HTTP/1.1\n\n",
+	post + "Content-Length:\r\n 1\r\n\r\na",
 	chunked + "1\na\r\n0\r\n\r\n",
 	chunked + "1;a\rb\r\na\r\n0\r\n\r\n",
 	chunked + "1\r\nab\r\n0\r\n\r\n",

@@ -141,7 +141,7 @@ func (m *metrics) registerHTTP(auto promauto.Factory) {
 		Help: "Connections that filters could not see and requests that the node answered itself, by kind.",
 	}, []string{"kind"})
 	for _, e := range []httproute.Event{
-		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow,
+		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow, httproute.PassedUnparsed,
 		httproute.BadRequest, httproute.BadGateway, httproute.Overloaded,
 	} {
 		m.httpEvents.WithLabelValues(string(e))

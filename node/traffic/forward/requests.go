@@ -140,6 +140,9 @@ func (p *portRules) defaultDestination() httproute.Destination {
 	return p.plain
 }
 
+// IsApplication implements httproute.Router.
+func (*requestRouter) IsApplication(to httproute.Destination) bool { return to == application{} }
+
 // Dial implements httproute.Router.
 func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net.Conn, error) {
 	if !r.pod.Acquire() {
@@ -174,6 +177,8 @@ func (r *requestRouter) Observe(e httproute.Event) {
 		r.observeSpliced(usesTLS)
 	case httproute.PassedOther:
 		r.observeSpliced(NotHTTP)
+	case httproute.PassedUnparsed:
+		r.observeUnread("requests that are malformed or follow a malformed message on their connection")
 	case httproute.PassedLong:
 		r.observeUnread(fmt.Sprintf("requests with more than %d KiB of headers or %d fields", http1.MaxHead>>10, http1.MaxFields))
 	case httproute.PassedSlow:

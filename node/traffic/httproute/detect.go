@@ -14,14 +14,9 @@ import (
 	"trivet/tunnel"
 )
 
-const (
-	// earlyDialDelay is how long a caller has to identify its protocol before the default
-	// destination is consulted. It is the delay added to protocols where the server speaks first.
-	earlyDialDelay = 10 * time.Millisecond
-	// refusalGrace is how long a caller may still send a request after the default
-	// destination has refused its connection. The request may be for another one.
-	refusalGrace = 5 * time.Second
-)
+// earlyDialDelay is how long a caller has to identify its protocol before the default
+// destination is consulted. It is the delay added to protocols where the server speaks first.
+const earlyDialDelay = 10 * time.Millisecond
 
 type protocol int
 
@@ -87,10 +82,7 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 	case !dialEnded:
 		return p, e
 	case e == nil:
-		// The default destination is down, but a request may be for another one.
-		_ = s.caller.SetReadDeadline(time.Now().Add(refusalGrace))
-		p, _ := s.readUntilKnown(nil)
-		return p, nil
+		return protocolNone, nil // the default destination is down
 	}
 	_ = s.caller.SetReadDeadline(time.Time{})
 	// Read from both sides at once. The read that ends first interrupts the other with a deadline.
@@ -98,7 +90,8 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 	go func() {
 		defer close(done)
 		defer panics.Recover(s.fail)
-		_ = s.caller.SetReadDeadline(time.Now().Add(e.awaitReply()))
+		e.awaitReply()
+		_ = s.caller.SetReadDeadline(time.Now())
 	}()
 	p, interrupted := s.readUntilKnown(e)
 	_ = e.conn.SetReadDeadline(time.Now())
@@ -160,9 +153,9 @@ func (s *serveState) readUntilKnown(e *earlyConn) (p protocol, timedOut bool) {
 	}
 }
 
-// awaitReply reads until the destination speaks or closes, and returns how much longer
-// to wait for the caller. It ignores the frames that an HTTP/2 server may send first.
-func (e *earlyConn) awaitReply() time.Duration {
+// awaitReply reads until the destination speaks or closes. It ignores the frames that an HTTP/2 server
+// may send first.
+func (e *earlyConn) awaitReply() {
 	e.received = make([]byte, 0, 512)
 	for len(e.received) == 0 || (isSettingsFrame(e.received) && len(e.received) < cap(e.received)) {
 		n, err := e.conn.Read(e.received[len(e.received):cap(e.received)])
@@ -171,13 +164,10 @@ func (e *earlyConn) awaitReply() time.Duration {
 			break
 		}
 		e.err = err
-		if isEOF(err) {
+		if err != nil {
 			break
-		} else if err != nil {
-			return refusalGrace // a reset counts as a refusal
 		}
 	}
-	return 0
 }
 
 // passThrough splices the caller to the default destination, using e unless it is nil.

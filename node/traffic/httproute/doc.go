@@ -1,12 +1,13 @@
 // Package httproute sends each HTTP request on a connection to its own destination.
 //
 // [Serve] detects the protocol. HTTP/1.x is forwarded byte for byte, and HTTP/2 without
-// TLS goes through package net/http. Any other protocol is spliced to the default
-// destination. Connections to destinations are dialed on demand and never shared between callers.
+// TLS frame by frame. Any other protocol is spliced to the default destination.
+// Connections to destinations are dialed on demand and never shared between callers.
 //
-// The default destination is transparent: when it closes or resets its connection, the
-// caller sees the same. But a request that has reached the router by then, and was not yet
-// forwarded, gets a new connection. No HTTP/1 request is sent twice.
+// The default destination is transparent. It gets what the router cannot parse, together with
+// the rest of that connection, and judges it. When it closes or resets its connection, the
+// caller sees the same. But an HTTP/1 request that has reached the router by then, and was not yet
+// forwarded, gets a new connection. No request is sent twice.
 //
 // A request for any other destination is called diverted. A failure there yields status 502
 // and leaves the caller's other requests alone. [Decision.Private] rewrites the fields of its
@@ -20,6 +21,6 @@
 // head that is too large or too slow to be routed goes to the default destination as it arrives,
 // and meets that server's limits.
 //
-// Each connection and stream has buffers of a fixed size, so a slow reader stops only its own
-// sender. HTTP/2 callers, which can add streams, are also subject to [Options.Memory].
+// Each connection has buffers of a bounded size, so a slow reader stops only its own
+// sender. Diverted HTTP/2 streams are also subject to [Options.Memory].
 package httproute

@@ -28,8 +28,10 @@ type fixture struct {
 	memory          atomic.Int64 // a MemoryLevel
 	// shed is the result of Options.Shed. While appStalled is set, dials of app wait.
 	shed, appStalled atomic.Bool
-	stalledDials     atomic.Int64
-	drain            chan struct{}
+	// takesAll makes dev the default destination.
+	takesAll     atomic.Bool
+	stalledDials atomic.Int64
+	drain        chan struct{}
 	// beforeRoute, if set, can delay a request.
 	beforeRoute     atomic.Pointer[func()]
 	closeIdle, stop context.CancelFunc
@@ -76,13 +78,20 @@ func (f *fixture) Route(req *http1.Request) Decision {
 		(*delay)()
 	}
 	if req.Get("x-dev") != nil {
-		return Decision{To: f.dev, Diverted: true}
+		return Decision{To: f.dev, Diverted: true, Private: req.Get("x-private") != nil}
 	}
-	return Decision{To: f.app}
+	return Decision{To: f.Default()}
 }
 
-func (f *fixture) Default() Destination { return f.app }
-func (f *fixture) Observe(e Event)      { f.events.Store(e, true) }
+func (f *fixture) Default() Destination {
+	if f.takesAll.Load() {
+		return f.dev
+	}
+	return f.app
+}
+
+func (f *fixture) IsApplication(to Destination) bool { return to == f.app }
+func (f *fixture) Observe(e Event)                   { f.events.Store(e, true) }
 
 func (f *fixture) Dial(ctx context.Context, to Destination) (net.Conn, error) {
 	ln := to.(*net.TCPListener)

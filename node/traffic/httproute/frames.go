@@ -1,259 +1,258 @@
 package httproute
 
 import (
-	"bytes"
 	"encoding/binary"
+	"errors"
 	"io"
-	"net"
-	"runtime"
-	"sync"
+	"slices"
+	"sync/atomic"
 
-	"trivet/internal/runtime/panics"
-	"trivet/tunnel"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
 )
 
-// Wire constants from RFC 9113.
+// Sizes and defaults of RFC 9113, in bytes.
 const (
-	http2Preface    = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-	frameHeaderSize = 9
-
-	frameData         = 0x0
-	frameHeaders      = 0x1
-	frameReset        = 0x3
-	frameSettings     = 0x4
-	frameGoAway       = 0x7
-	frameContinuation = 0x9
-
-	flagEndStream  = 0x1
-	flagEndHeaders = 0x4
-
-	settingSize         = 6
-	settingMaxFrameSize = 0x5
-	// maxSettings is the limit of net/http's server for one frame.
-	maxSettings = 100
-
-	// shutdownNotice is a GOAWAY frame with the highest stream ID. Unlike the frame that
-	// net/http sends, it refuses no request that is already on its way (section 6.8).
-	shutdownNotice = "\x00\x00\x08\x07\x00\x00\x00\x00\x00" + "\x7f\xff\xff\xff\x00\x00\x00\x00"
+	frameHeaderSize  = 9
+	settingSize      = 6
+	defaultFrameSize = 16 << 10
+	defaultWindow    = 65535
+	defaultTableSize = 4096
 )
+
+const (
+	http2Preface = http2.ClientPreface
+	maxStreamID  = 1<<31 - 1
+	maxFrameSize = 1<<24 - 1
+
+	// maxFieldBlock bounds the bytes of a head that are decoded, and the table that compresses heads.
+	// It is four times what Go's servers allow, and other servers allow less.
+	maxFieldBlock = 4 << 20
+	// A read buffer grows from minReadBuffer while reads fill it. Only a large frame takes it beyond keptReadBuffer.
+	minReadBuffer, keptReadBuffer = 2 << 10, 64 << 10
+)
+
+var errBadFrame = errors.New("frame is malformed or too large")
+
+// A frame is an HTTP/2 frame, together with its CONTINUATION frames. Its slices are valid until the next read.
+type frame struct {
+	kind   http2.FrameType
+	flags  http2.Flags
+	stream uint32
+	// raw is the frame as received.
+	raw []byte
+	// payload has no padding. Of a frame with fields, it holds only the priority or the promised stream.
+	payload []byte
+	fields  []hpack.HeaderField
+}
+
+func (f *frame) hasFields() bool {
+	return f.kind == http2.FrameHeaders || f.kind == http2.FramePushPromise
+}
+
+func (f *frame) endsStream() bool {
+	return (f.kind == http2.FrameData || f.kind == http2.FrameHeaders) && f.flags.Has(http2.FlagDataEndStream)
+}
+
+func (f *frame) isAck() bool { return f.flags.Has(http2.FlagSettingsAck) }
+
+// flowSize returns the bytes of a DATA frame that count against windows, which include its padding.
+func (f *frame) flowSize() int { return len(f.raw) - frameHeaderSize }
+
+// number returns the stream ID or the increment that starts the payload.
+func (f *frame) number() uint32 { return binary.BigEndian.Uint32(f.payload) & maxStreamID }
+
+// field returns the value of the first field with the given name.
+func (f *frame) field(name string) string {
+	for _, field := range f.fields {
+		if field.Name == name {
+			return field.Value
+		}
+	}
+	return ""
+}
+
+// hasValidSize reports whether the payload has the parts that the router reads.
+func (f *frame) hasValidSize() bool {
+	switch n := len(f.payload); f.kind {
+	case http2.FrameRSTStream, http2.FrameWindowUpdate:
+		return n == 4
+	case http2.FramePing:
+		return n == 8
+	case http2.FrameGoAway:
+		return n >= 8
+	case http2.FrameSettings:
+		return n%settingSize == 0
+	}
+	return true
+}
 
 func frameLength(header []byte) int { return int(header[0])<<16 | int(header[1])<<8 | int(header[2]) }
 
-func frameStream(header []byte) uint32 { return binary.BigEndian.Uint32(header[5:]) &^ (1 << 31) }
+func frameStream(header []byte) uint32 { return binary.BigEndian.Uint32(header[5:]) & maxStreamID }
 
 // isSettingsFrame reports whether b starts like the first frame of an HTTP/2 peer.
 func isSettingsFrame(b []byte) bool {
-	return len(b) >= frameHeaderSize && frameLength(b)%settingSize == 0 && frameLength(b) <= maxSettings*settingSize &&
-		b[3] == frameSettings && string(b[4:frameHeaderSize]) == "\x00\x00\x00\x00\x00"
+	return len(b) >= frameHeaderSize && frameLength(b)%settingSize == 0 && frameLength(b) <= defaultFrameSize &&
+		http2.FrameType(b[3]) == http2.FrameSettings && string(b[4:frameHeaderSize]) == "\x00\x00\x00\x00\x00"
 }
 
-// A frameTracker follows the frame boundaries in one direction of a connection.
-type frameTracker struct {
-	header [frameHeaderSize]byte
-	// have counts the bytes of an incomplete header, and remaining those of the payload that are
-	// still to come. At most one is nonzero, and neither is between frames.
-	have, remaining int
-	// mayFollow is set if a GOAWAY frame may follow the last frame.
-	mayFollow, sawGoAway bool
-	// resetCodes holds the error codes for coming RST_STREAM frames, by stream ID.
-	resetCodes map[uint32]byte
+// A frameReader reads the frames of one peer. Unlike http2.Framer, it keeps their bytes, and leaves
+// it to their receiver to judge them.
+type frameReader struct {
+	src io.Reader
+	// maxSize limits the payload of a frame. It may grow during a read.
+	maxSize atomic.Int64
+	// buf[start:] is read but not consumed.
+	buf   []byte
+	start int
+	// started is set once the first frame, which must be SETTINGS, has been read.
+	started bool
+
+	frame   frame
+	decoder *hpack.Decoder
+	// decoded is the size of frame.fields, as RFC 7541 counts it.
+	decoded int
 }
 
-// advance consumes output and returns it with resetCodes applied.
-func (t *frameTracker) advance(out []byte) []byte {
-	for p := out; len(p) > 0; {
-		skip := min(t.remaining, len(p))
-		// The error code is the last byte of an RST_STREAM frame.
-		if skip > 0 && skip == t.remaining && t.header[3] == frameReset {
-			stream := frameStream(t.header[:])
-			if code, ok := t.resetCodes[stream]; ok {
-				delete(t.resetCodes, stream)
-				out = bytes.Clone(out) // a Write must not modify its argument
-				out[len(out)-len(p)+skip-1] = code
-			}
+func newFrameReader(src io.Reader) *frameReader {
+	r := &frameReader{src: src, buf: make([]byte, 0, minReadBuffer)}
+	r.maxSize.Store(defaultFrameSize)
+	r.decoder = hpack.NewDecoder(defaultTableSize, func(field hpack.HeaderField) {
+		if r.decoded <= maxFieldBlock {
+			r.decoded += int(field.Size())
+			r.frame.fields = append(r.frame.fields, field)
 		}
-		n := copy(t.header[t.have:], p[skip:])
-		t.remaining, t.have, p = t.remaining-skip, t.have+n, p[skip+n:]
-		if t.have == frameHeaderSize {
-			kind, flags := t.header[3], t.header[4]
-			t.have, t.remaining = 0, frameLength(t.header[:])
-			// No frame may interrupt a header block (RFC 9113, section 4.3).
-			hasFields := kind == frameHeaders || kind == frameContinuation
-			t.mayFollow = !hasFields || flags&flagEndHeaders != 0
-			t.sawGoAway = t.sawGoAway || kind == frameGoAway
-		}
-	}
-	return out
-}
-
-func (t *frameTracker) canInsertGoAway() bool {
-	return t.mayFollow && !t.sawGoAway && t.have+t.remaining == 0
-}
-
-// maxBatch is the number of unsent bytes at which writes to a batchConn block.
-const maxBatch = 64 << 10
-
-var batches = sync.Pool{New: func() any { return new(bytes.Buffer) }}
-
-// A batchConn combines writes. Package net/http makes a system call for almost every
-// HTTP/2 frame, which would be most of the cost of a gRPC call.
-type batchConn struct {
-	net.Conn
-
-	mu      sync.Mutex
-	changed sync.Cond
-	batch   *bytes.Buffer // guarded by mu; nil if empty
-	err     error         // guarded by mu
-	taken   uint64        // guarded by mu; counts the batches that flushLoop has taken
-}
-
-// newBatchConn wraps conn. The caller must run flushLoop.
-func newBatchConn(conn net.Conn) *batchConn {
-	c := &batchConn{Conn: conn}
-	c.changed.L = &c.mu
-	return c
-}
-
-// Read, like Write, runs on a goroutine of net/http that does not recover.
-func (c *batchConn) Read(p []byte) (_ int, err error) {
-	defer panics.RecoverTo(&err)
-	return c.Conn.Read(p)
-}
-
-func (c *batchConn) Write(p []byte) (_ int, err error) {
-	defer panics.RecoverTo(&err)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for c.isFullLocked() {
-		c.changed.Wait()
-	}
-	if c.err != nil {
-		return 0, c.err
-	}
-	if c.batch == nil {
-		c.batch = batches.Get().(*bytes.Buffer)
-		c.changed.Broadcast()
-	}
-	return c.batch.Write(p)
-}
-
-func (c *batchConn) isFullLocked() bool {
-	return c.err == nil && c.batch != nil && c.batch.Len() >= maxBatch
-}
-
-// isFull reports whether a write would block.
-func (c *batchConn) isFull() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.isFullLocked()
-}
-
-// awaitProgress returns once a write would not block, or the peer has read another batch.
-func (c *batchConn) awaitProgress() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for taken := c.taken; c.isFullLocked() && c.taken == taken; {
-		c.changed.Wait()
-	}
-}
-
-// flushLoop returns when writes are stopped and the remaining data is sent.
-func (c *batchConn) flushLoop() {
-	defer panics.Recover(func(err error) {
-		c.stopWrites(err)
-		tunnel.Reset(c.Conn)
 	})
-	for batch := c.nextBatch(); batch != nil; batch = c.nextBatch() {
-		if _, err := batch.WriteTo(c.Conn); err != nil {
-			c.stopWrites(err)
-			return
+	r.decoder.SetAllowedMaxDynamicTableSize(maxFieldBlock)
+	return r
+}
+
+// buffered returns the input that has not been consumed. After an error, it starts with the frame that failed.
+func (r *frameReader) buffered() []byte { return r.buf[r.start:] }
+
+// fill reads until n bytes are buffered. The buffer grows with the bytes that arrive, not with those announced.
+func (r *frameReader) fill(n int) error {
+	for len(r.buffered()) < n {
+		rest, size := r.buffered(), cap(r.buf)
+		switch {
+		case len(rest) == size, len(r.buf) == size && size < keptReadBuffer:
+			r.buf = append(make([]byte, 0, 2*size), rest...)
+		case len(rest) == 0 && size > keptReadBuffer && len(r.buf) < keptReadBuffer:
+			r.buf = make([]byte, 0, minReadBuffer)
+		case r.start > 0:
+			r.buf = append(r.buf[:0], rest...)
 		}
-		batches.Put(batch)
+		r.start = 0
+		got, err := io.ReadAtLeast(r.src, r.buf[len(r.buf):cap(r.buf)], 1)
+		r.buf = r.buf[:len(r.buf)+got]
+		if err != nil {
+			return err
+		}
 	}
-}
-
-func (c *batchConn) nextBatch() *bytes.Buffer {
-	c.mu.Lock()
-	for c.batch == nil && c.err == nil {
-		c.changed.Wait()
-	}
-	c.mu.Unlock()
-	runtime.Gosched() // let the writers that are ready join this batch
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	batch := c.batch
-	c.batch = nil
-	c.taken++
-	c.changed.Broadcast()
-	return batch
-}
-
-func (c *batchConn) stopWrites(err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.err = err
-	c.changed.Broadcast()
-}
-
-func (c *batchConn) Close() error {
-	c.stopWrites(net.ErrClosed)
-	return c.Conn.Close()
-}
-
-// A serverConn is the caller's connection as the HTTP/2 server sees it.
-type serverConn struct {
-	*batchConn
-	in io.Reader
-	// onClose takes the place of Close, so that unsent frames are not lost.
-	onClose func()
-
-	writeMu    sync.Mutex
-	frames     frameTracker // guarded by writeMu
-	wantNotice bool         // guarded by writeMu
-}
-
-// Read, like Write, runs on a goroutine of net/http that does not recover.
-func (c *serverConn) Read(p []byte) (_ int, err error) {
-	defer panics.RecoverTo(&err)
-	return c.in.Read(p)
-}
-
-func (c *serverConn) Write(p []byte) (_ int, err error) {
-	defer panics.RecoverTo(&err)
-	c.writeMu.Lock()
-	defer c.writeMu.Unlock()
-	defer c.insertNoticeLocked()
-	return c.batchConn.Write(c.frames.advance(p))
-}
-
-// setResetCode replaces the error code in the stream's next RST_STREAM frame.
-func (c *serverConn) setResetCode(stream uint32, code byte) {
-	c.writeMu.Lock()
-	defer c.writeMu.Unlock()
-	// An entry stays behind if the caller resets the stream first.
-	if c.frames.resetCodes == nil || len(c.frames.resetCodes) > maxStreams {
-		c.frames.resetCodes = map[uint32]byte{}
-	}
-	c.frames.resetCodes[stream] = code
-}
-
-// sendShutdownNotice sends the notice at the next frame boundary.
-func (c *serverConn) sendShutdownNotice() {
-	c.writeMu.Lock()
-	defer c.writeMu.Unlock()
-	c.wantNotice = true
-	c.insertNoticeLocked()
-}
-
-func (c *serverConn) insertNoticeLocked() {
-	if c.wantNotice && c.frames.canInsertGoAway() {
-		c.frames.sawGoAway = true
-		_, _ = c.batchConn.Write([]byte(shutdownNotice)) // the next write repeats an error
-	}
-}
-
-func (c *serverConn) Close() error {
-	c.stopWrites(net.ErrClosed)
-	c.onClose()
 	return nil
+}
+
+// next returns the next frame.
+func (r *frameReader) next() (*frame, error) {
+	const keptFields = 64
+	f := &r.frame
+	clear(f.fields)
+	if cap(f.fields) > keptFields {
+		f.fields = nil
+	}
+	*f, r.decoded = frame{fields: f.fields[:0]}, 0
+	end, err := r.fillFrames()
+	if err != nil {
+		return nil, err
+	}
+	f.raw = r.buffered()[:end]
+	f.kind, f.flags, f.stream = http2.FrameType(f.raw[3]), http2.Flags(f.raw[4]), frameStream(f.raw)
+	if err := r.parsePayload(); err != nil {
+		return nil, err
+	}
+	r.start, r.started = r.start+end, true
+	return f, nil
+}
+
+// fillFrames buffers a frame with its CONTINUATION frames, and returns their size.
+func (r *frameReader) fillFrames() (end int, err error) {
+	for more := true; more; {
+		if err := r.fill(end + frameHeaderSize); err != nil {
+			return 0, err
+		}
+		header := r.buffered()[end:]
+		kind, size := http2.FrameType(header[3]), frameLength(header)
+		inBlock := kind == http2.FrameHeaders || kind == http2.FramePushPromise || kind == http2.FrameContinuation
+		switch {
+		case int64(size) > r.maxSize.Load(), !r.started && kind != http2.FrameSettings:
+			return 0, errBadFrame
+		case (kind == http2.FrameContinuation) != (end > 0), frameStream(header) != frameStream(r.buffered()):
+			return 0, errBadFrame
+		case inBlock && end+size > maxFieldBlock:
+			return 0, errBadFrame
+		}
+		more = inBlock && !http2.Flags(header[4]).Has(http2.FlagHeadersEndHeaders)
+		end += frameHeaderSize + size
+		if err := r.fill(end); err != nil {
+			return 0, err
+		}
+	}
+	return end, nil
+}
+
+func (r *frameReader) parsePayload() error {
+	f := &r.frame
+	end := frameHeaderSize + frameLength(f.raw)
+	p := f.raw[frameHeaderSize:end]
+	if (f.kind == http2.FrameData || f.hasFields()) && f.flags.Has(http2.FlagDataPadded) {
+		if len(p) == 0 || int(p[0]) >= len(p) {
+			return errBadFrame
+		}
+		p = p[1 : len(p)-int(p[0])]
+	}
+	fixed := len(p)
+	switch {
+	case f.kind == http2.FramePushPromise:
+		fixed = 4
+	case f.kind == http2.FrameHeaders && f.flags.Has(http2.FlagHeadersPriority):
+		fixed = 5
+	case f.kind == http2.FrameHeaders:
+		fixed = 0
+	}
+	f.payload = p[:min(fixed, len(p))]
+	switch {
+	case fixed > len(p), !f.hasValidSize():
+		return errBadFrame
+	case !f.hasFields():
+		return nil
+	}
+	block := slices.Clip(p[fixed:])
+	for rest := f.raw[end:]; len(rest) > 0; rest = rest[frameHeaderSize+frameLength(rest):] {
+		block = append(block, rest[frameHeaderSize:][:frameLength(rest)]...)
+	}
+	return r.decode(block)
+}
+
+func (r *frameReader) decode(block []byte) error {
+	// A block may start with two updates of the table's size, but package hpack accepts only one.
+	n := sizeUpdateLength(block)
+	for _, part := range [][]byte{block[:n], block[n:]} {
+		if _, err := r.decoder.Write(part); err != nil || r.decoder.Close() != nil || r.decoded > maxFieldBlock {
+			return errBadFrame
+		}
+	}
+	return nil
+}
+
+// sizeUpdateLength returns the length of the update of the table's size that starts block, or 0 (RFC 7541, section 6.3).
+func sizeUpdateLength(block []byte) int {
+	switch {
+	case len(block) == 0 || block[0]&0xe0 != 0x20:
+		return 0
+	case block[0] != 0x3f:
+		return 1
+	}
+	_, n := binary.Uvarint(block[1:])
+	return 1 + max(n, 0)
 }

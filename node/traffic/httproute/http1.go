@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -27,6 +28,11 @@ const (
 	maxBackendIdle = time.Second
 )
 
+// cutShort stands for a head that the caller has not finished before it closed. It is not reported.
+const cutShort Event = "cut_short"
+
+var errNotRequest = &http1.Error{Text: "not a request"}
+
 // An exchange is a request that awaits its response.
 type exchange struct {
 	head, connect, upgrade, close bool
@@ -46,7 +52,7 @@ const (
 	endNotYet ending = iota
 	endClose
 	endReset
-	endSwitch // to another protocol, with the current backend
+	endSplice // with the current backend, because of another protocol or of bytes that cannot be parsed
 	endHTTP2  // by "Upgrade: h2c"
 )
 
@@ -55,9 +61,12 @@ const (
 // responses in order without passing them between goroutines.
 type http1Conn struct {
 	*serveState
+	ctx context.Context
 	req http1.Request
 	// headTimed is set while the caller's connection has the deadline for a head.
 	headTimed bool
+	// requestsEnded is closed when nothing more is read as a request.
+	requestsEnded chan struct{}
 
 	mu      sync.Mutex
 	changed sync.Cond
@@ -73,6 +82,8 @@ type http1Conn struct {
 	admitting, uploading, backlog bool
 	// responding is set while a response is written. closing is set if that is the last.
 	responding, closing bool
+	// final is set once either side has announced that the default destination will close.
+	final bool
 	// idleCloses is set once the connection must close whenever it becomes idle.
 	idleCloses bool
 	// ending is set once, by endLocked.
@@ -80,7 +91,7 @@ type http1Conn struct {
 }
 
 func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
-	c := &http1Conn{serveState: s, backends: map[Destination]*backend{}, admitting: true}
+	c := &http1Conn{serveState: s, ctx: ctx, backends: map[Destination]*backend{}, admitting: true, requestsEnded: make(chan struct{})}
 	c.changed.L = &c.mu
 	stop := context.AfterFunc(ctx, c.abort)
 	defer stop()
@@ -96,69 +107,87 @@ func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
 	c.awaitEnd(c.forwardRequests(ctx, early))
 
 	c.closeBackends()
-	b := c.current
 	switch c.ending {
 	case endClose:
 		s.closeCaller(ctx)
 	case endReset:
 		tunnel.Drain(ctx, s.caller)
 		tunnel.Reset(s.caller)
-	default:
-		// The protocol has changed. Its code handles ctx itself, and gets what both readers have buffered.
+	case endHTTP2:
 		stop()
+		b := c.current
+		<-b.responsesEnded
 		_ = s.caller.SetReadDeadline(time.Time{})
-		caller, server := tunnel.WithPrefix(s.caller, s.in.Buffered()), tunnel.WithPrefix(b.conn, b.in.Buffered())
-		if c.ending == endHTTP2 {
-			s.serveUpgraded(ctx, caller, server, c.pending[0].head)
-		} else {
-			tunnel.Splice(ctx, caller, server)
-		}
+		s.serveHTTP2(ctx, &earlyConn{to: b.to, conn: b.conn, received: b.in.Buffered()}, true)
+	default:
+		stop() // the splice handles ctx itself
 	}
 }
 
 // forwardRequests returns the error that ended reading, or nil if the connection is ending.
 func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error {
+	defer close(c.requestsEnded)
 	limitHead := c.limitHead
 	for ; ; early = nil { // admit uses or closes early for the first request
-		isSlow, err := c.readHead(limitHead)
-		unparsed := isSlow || errors.Is(err, http1.ErrTooLarge)
-		var d Decision
-		switch {
-		case unparsed:
-			d = c.passUnread(isSlow)
-		case err != nil:
+		unread, err := c.readHead(limitHead)
+		if err != nil {
 			c.req.Reset()
 			early.close()
 			return err
-		default:
-			d = c.router.Route(&c.req)
-			c.req.DropFields()
 		}
+		d := c.decide(unread)
 		b := c.admit(ctx, d, early)
 		if b == nil {
 			return nil
 		}
-		if unparsed {
-			if err := c.copyLongHead(b); err != nil {
-				return err
-			}
-		}
-		if err := c.copyRequest(b, d); err != nil {
-			return err
-		}
-		if c.endUpload() {
+		err = c.copyRequest(b, d, unread)
+		_, malformed := errors.AsType[*http1.Error](err)
+		if !d.Diverted && (malformed || isEOF(err)) {
+			c.passRest(malformed)
 			return nil
+		}
+		if err != nil || c.endUpload() {
+			return err
 		}
 	}
 }
 
 // readHead reads the head of the next request into c.req, and calls beforeRead whenever it needs more input.
-// isSlow is set if err is due to the deadline for the head.
-func (c *http1Conn) readHead(beforeRead func()) (isSlow bool, err error) {
+// If the head has begun but cannot be routed, unread says why.
+func (c *http1Conn) readHead(beforeRead func() error) (unread Event, err error) {
 	c.input.beforeRead = beforeRead
 	err = c.in.ReadRequest(&c.req)
 	c.input.beforeRead = nil
-	return c.clearHeadDeadline() && errors.Is(err, os.ErrDeadlineExceeded), err
+	wasTimed := c.clearHeadDeadline()
+	_, malformed := errors.AsType[*http1.Error](err)
+	switch {
+	case wasTimed && errors.Is(err, os.ErrDeadlineExceeded):
+		return PassedSlow, nil
+	case errors.Is(err, http1.ErrTooLarge):
+		return PassedLong, nil
+	case malformed:
+		return PassedUnparsed, nil
+	case wasTimed && isEOF(err):
+		return cutShort, nil
+	}
+	return "", err
+}
+
+// decide routes c.req. A head that is unread goes to the default destination, which has its own limits and leniency.
+func (c *http1Conn) decide(unread Event) Decision {
+	if unread != "" {
+		c.req = http1.Request{BodyLength: http1.Chunked} // not yet known
+		return Decision{To: c.router.Default()}
+	}
+	defer c.req.DropFields()
+	return c.router.Route(&c.req)
+}
+
+// passRest splices the connection to the default destination, which has the current request.
+func (c *http1Conn) passRest(isUnparsed bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.spliceLocked(isUnparsed)
 }
 
 // endUpload records that the whole request has been forwarded, and reports whether the connection is ending.
@@ -170,15 +199,22 @@ func (c *http1Conn) endUpload() bool {
 	return c.ending != endNotYet
 }
 
-// limitHead starts the deadline of a head that has begun but is incomplete.
-func (c *http1Conn) limitHead() {
-	if len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 {
+// limitHead starts the deadline of a head that has begun but is incomplete. It fails if the input cannot become a head.
+func (c *http1Conn) limitHead() error {
+	input := c.in.Buffered()
+	if len(bytes.TrimLeft(input, "\r\n")) == 0 {
 		// Empty lines between requests do not begin a head.
 		c.input.arrived.Store(false)
-	} else if !c.headTimed {
+		return nil
+	}
+	if isRequest, certain := http1.Detect(input); certain && !isRequest {
+		return errNotRequest
+	}
+	if !c.headTimed {
 		c.headTimed = true
 		c.setReadDeadline(time.Now().Add(HeadTimeout))
 	}
+	return nil
 }
 
 // clearHeadDeadline reports whether the deadline in effect was that of limitHead.
@@ -197,18 +233,6 @@ func (c *http1Conn) setReadDeadline(t time.Time) bool {
 	return c.ending == endNotYet && c.caller.SetReadDeadline(t) == nil
 }
 
-// passUnread decides about a head that is too slow or too large. The limits are the router's,
-// and the default destination has its own.
-func (c *http1Conn) passUnread(isSlow bool) Decision {
-	c.req = http1.Request{BodyLength: http1.Chunked} // not yet known
-	event := PassedLong
-	if isSlow {
-		event = PassedSlow
-	}
-	c.router.Observe(event)
-	return Decision{To: c.router.Default()}
-}
-
 // admit waits until the request may be sent, adds it to the pending requests and returns
 // its backend. If the connection is ending, it returns nil.
 func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *backend {
@@ -218,13 +242,16 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *ba
 	for c.ending == endNotYet && !c.canSendLocked(d.To) {
 		c.changed.Wait()
 	}
+	if c.final && c.ending == endNotYet && (c.current.to != d.To || d.Diverted) {
+		c.closeAfterResponseLocked() // the caller expects no more responses
+	}
 	if c.ending != endNotYet {
 		early.close()
 		return nil
 	}
 	// A pipelined request follows the pending requests, which keeps the responses in order.
 	// A diverted request always takes the switch, because that is where maxBackendIdle applies.
-	if len(c.pending) == 0 && (c.current == nil || c.current.to != d.To || d.Diverted || !c.mayReuseLocked(c.current)) {
+	if len(c.pending) == 0 && !c.final && (c.current == nil || c.current.to != d.To || d.Diverted || !c.mayReuseLocked(c.current)) {
 		c.switchBackendLocked(ctx, d, early)
 	}
 	req := &c.req
@@ -276,7 +303,7 @@ func (c *http1Conn) switchBackendLocked(ctx context.Context, d Decision, early *
 	if c.current != nil {
 		return
 	}
-	b := &backend{to: d.To, private: d.Private}
+	b := &backend{to: d.To, private: d.Private, responsesEnded: make(chan struct{})}
 	runUnlocked(&c.mu, func() {
 		b.conn = c.dial(ctx, d.To, early)
 		b.rw, b.in = newSocketIO(b.conn, new(inputFlag)), http1.NewReader(b)
@@ -314,7 +341,18 @@ func (c *http1Conn) copyLongHead(b *backend) error {
 }
 
 // copyRequest forwards c.req with its body to b.
-func (c *http1Conn) copyRequest(b *backend, d Decision) error {
+func (c *http1Conn) copyRequest(b *backend, d Decision, unread Event) error {
+	switch unread {
+	case PassedUnparsed:
+		return errNotRequest
+	case cutShort:
+		return io.ErrUnexpectedEOF
+	case PassedLong, PassedSlow:
+		c.router.Observe(unread)
+		if err := c.copyLongHead(b); err != nil {
+			return err
+		}
+	}
 	if d.Diverted && mentionsH2C(c.req.Upgrade) {
 		// The connection must not move to a protocol that the default destination may not speak.
 		_, _ = b.Write(c.req.Replace("upgrade", ""))
@@ -338,8 +376,7 @@ func (c *http1Conn) awaitEnd(err error) {
 	case isMalformed:
 		c.refuseLocked(malformed)
 	case isEOF(err):
-		// After a request to switch protocols, buffered input must precede the half close.
-		if len(c.pending) > 0 && (!c.maySwitchLocked() || len(c.in.Buffered()) == 0) {
+		if len(c.pending) > 0 {
 			_ = tunnel.CloseWrite(c.current.conn)
 		}
 		c.awaitResponsesLocked(0)
@@ -356,20 +393,15 @@ func (c *http1Conn) awaitResponsesLocked(remaining int) {
 	}
 }
 
-// refuseLocked answers a malformed request after the requests before it.
+// refuseLocked answers a diverted request whose body is malformed, after the requests before it. Its destination
+// cannot get the rest of the connection, which may hold the requests of others.
 func (c *http1Conn) refuseLocked(cause *http1.Error) {
-	own := 0
-	if c.uploading {
-		own = 1 // the fault is in the body of a pending request
-	}
-	c.awaitResponsesLocked(own)
+	c.awaitResponsesLocked(1)
 	if c.ending != endNotYet {
 		return
 	}
 	c.router.Observe(BadRequest)
-	if c.uploading {
-		tunnel.Reset(c.current.conn) // the truncated request must not seem to end cleanly
-	}
+	tunnel.Reset(c.current.conn) // the truncated request must not seem to end cleanly
 	if c.responding {
 		// An error cannot be inserted into a response that has begun.
 		c.endLocked(endReset)
@@ -377,7 +409,7 @@ func (c *http1Conn) refuseLocked(cause *http1.Error) {
 	}
 	c.endLocked(endClose)
 	// Unless the destination has already answered this request, the router does.
-	if len(c.pending) == own {
+	if len(c.pending) == 1 {
 		_ = c.caller.SetWriteDeadline(time.Now().Add(lingerTimeout))
 		c.writeError(cause.Status, cause.Text, exchange{close: true})
 	}
@@ -407,8 +439,8 @@ func (c *http1Conn) endLocked(e ending) {
 	c.changed.Broadcast()
 	deadline := time.Now()
 	switch {
-	case !c.uploading:
-		// Only the wait for the next request has to be interrupted.
+	case !c.uploading, e == endSplice:
+		// Only the wait for input has to be interrupted.
 	case e == endClose && !c.current.diverted:
 		return // a server may respond first and read the request afterwards
 	case e == endClose:
@@ -418,7 +450,7 @@ func (c *http1Conn) endLocked(e ending) {
 	case e == endReset:
 		tunnel.Reset(c.current.conn)
 	default:
-		return // the new protocol starts after the request
+		return // HTTP/2 starts after the request
 	}
 	_ = c.caller.SetReadDeadline(deadline)
 }

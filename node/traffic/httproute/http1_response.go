@@ -35,6 +35,8 @@ type backend struct {
 	guard tunnel.ResetGuard
 	in    *http1.Reader
 	resp  http1.Response
+	// responsesEnded is closed when nothing more is read as a response.
+	responsesEnded chan struct{}
 	// private is [Decision.Private].
 	private bool
 	// failedAt is when a write first failed. It belongs to the goroutine that forwards the requests.
@@ -81,7 +83,7 @@ func (b *backend) checkResponse(ex exchange) error {
 	switch {
 	case b.resp.Status == http.StatusSwitchingProtocols && (!ex.upgrade || (b.diverted && mentionsH2C(b.resp.Upgrade))):
 		return errUnrequestedSwitch
-	case b.diverted && b.resp.Ambiguous:
+	case b.resp.Ambiguous:
 		return errAmbiguousResponse
 	}
 	return nil
@@ -89,6 +91,7 @@ func (b *backend) checkResponse(ex exchange) error {
 
 // forwardResponses copies the responses of a backend until it is dropped or the connection ends.
 func (c *http1Conn) forwardResponses(b *backend) {
+	defer close(b.responsesEnded)
 	defer panics.Recover(c.fail)
 	for more := true; more; {
 		err := b.in.ReadResponse(&b.resp)
@@ -114,15 +117,27 @@ func (c *http1Conn) handleResponse(b *backend, err error) bool {
 		// Another goroutine has already dealt with this backend.
 	case err == nil && expected:
 		c.copyResponseLocked(b)
-	case b == c.current && !b.diverted && (expected || !c.hasNextRequestLocked()):
-		// The caller sees the same end as it would without the proxy. If an idle backend ends after a
-		// request has reached the proxy, that request gets a new backend instead.
+	case b == c.current && !b.diverted && (expected || c.final || !c.mayReplaceLocked(b, err)):
+		// The caller sees the same as it would without the router.
 		c.mirrorEndLocked(b, err)
 	default:
 		// Other backends must not be able to end the caller's connection.
 		c.dropLocked(b)
 	}
 	return !b.dropped && c.ending == endNotYet
+}
+
+// mayReplaceLocked reports whether the caller's connection should outlast an idle backend, from which a read has returned err.
+func (c *http1Conn) mayReplaceLocked(b *backend, err error) bool {
+	_, malformed := errors.AsType[*http1.Error](err)
+	switch {
+	case malformed, err == nil && b.resp.Status != http.StatusRequestTimeout:
+		return false // it has not ended, but says more than was asked
+	case err != nil && !isEOF(err) && !c.router.IsApplication(b.to):
+		return true // the tunnel has ended
+	}
+	// A request that has reached the router before the close is not lost to it.
+	return c.hasNextRequestLocked()
 }
 
 // respondLocked calls write, which answers the caller, without the mutex.
@@ -143,11 +158,13 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 		end = endHTTP2
 	case resp.Status == http.StatusSwitchingProtocols, ex.connect && resp.Status/100 == 2:
 		// The following bytes are no longer HTTP.
-		length, end = 0, endSwitch
-	case resp.Close, length == http1.UntilClose, ex.close && b.diverted:
-		// The close of a diverted backend is not mirrored, so the router obeys the request itself.
+		length, end = 0, endSplice
+	case length == http1.UntilClose, (resp.Close || ex.close) && b.diverted:
+		// The close of a diverted backend is not mirrored, so the router closes by itself.
 		end = endClose
-	case len(c.pending) == 1 && !c.admitting && !c.backlog && (isClosed(c.opts.Drain) || c.isShed()):
+	case resp.Close, ex.close:
+		c.final = true
+	case len(c.pending) == 1 && !c.backlog && (isClosed(c.opts.Drain) || c.isShed()) && !c.hasNextRequestLocked():
 		// The caller should reconnect, and no request would be lost.
 		end, announce = endClose, true
 	}
@@ -164,14 +181,16 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 		}
 		err = b.in.CopyMessage(c.out, length)
 	})
-	switch {
-	case errors.Is(err, io.ErrUnexpectedEOF) && !b.diverted:
-		c.closeAfterResponseLocked() // as the application has; the framing shows that the response is cut
+	switch _, malformed := errors.AsType[*http1.Error](err); {
+	case (malformed || isEOF(err)) && !b.diverted:
+		c.mirrorEndLocked(b, err)
 	case err != nil:
 		// Part of the response may have been sent, and the caller must not take it for the whole.
 		c.endLocked(endReset)
 	case end == endClose:
 		c.closeAfterResponseLocked()
+	case end == endSplice:
+		c.spliceLocked(false)
 	case end != endNotYet:
 		c.endLocked(end)
 	case !resp.IsInterim():
@@ -216,17 +235,16 @@ func (c *http1Conn) closeAfterResponseLocked() {
 // destination. err is nil for an unsolicited response, such as status 408.
 func (c *http1Conn) mirrorEndLocked(b *backend, err error) {
 	_, malformed := errors.AsType[*http1.Error](err)
-	if malformed && len(c.pending) > 0 {
-		// The caller may understand what the router does not, so splice the two.
-		c.router.Observe(PassedOther)
-		c.endLocked(endSwitch)
+	if malformed || err == nil {
+		// The caller may understand what the router does not.
+		c.spliceLocked(malformed || !b.resp.Close)
 		return
 	}
 	c.closing = true
 	if rest := b.in.Buffered(); len(rest) > 0 {
 		c.respondLocked(func() { _, _ = c.caller.Write(rest) })
 	}
-	if err == nil || malformed || isEOF(err) {
+	if isEOF(err) {
 		c.closeAfterResponseLocked()
 	} else {
 		c.endLocked(endReset)

@@ -4,8 +4,10 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"testing/iotest"
 
@@ -51,13 +53,17 @@ func TestExchangesAreUnchanged(t *testing.T) {
 		"asterisk":       {"OPTIONS * HTTP/1.1\r\n\r\n", ok},
 		"hop by hop":     {with("Proxy-Authorization: x\r\nConnection: Foo\r\nFoo: 1\r\nPragma: no-cache"), ok},
 		"chunks":         {"POST / HTTP/1.1\r\n" + chunks, "HTTP/1.1 200 OK\r\n" + chunks},
-		"HTTP/1.0":       {"GET / HTTP/1.0\r\n\r\n", ok},
+		"HTTP/1.0":       {"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", ok},
 		"HEAD":           {"HEAD / HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"},
 		"no body":        {get, "HTTP/1.1 103 Hints\r\n\r\nHTTP/1.1 204\r\n\r\n", get, "HTTP/1.1 304 x\r\nContent-Length: 9\r\n\r\n"},
 		"lax response":   {get, "HTTP/1.1 200 OK\nA: b\n c\nContent-Length: 1\n\nx"},
 		"continue":       {with("Expect: 100-continue\r\nContent-Length: 1"), "HTTP/1.1 100 Continue\r\n\r\n", "x", ok},
 		"early response": {with("Content-Length: 2") + "x", ok, "y"},
 		"marked body":    {with(fmt.Sprint("Content-Length: ", len(marked))) + marked, ok},
+		"folded":         {with("A: b\r\n c"), ok, with("X-Dev: me\r\n too"), ok},
+		"odd names":      {with("A b: c\r\nD : e\r\nno colon\r\nContent-Length: 1") + "x", ok},
+		"length twice":   {with("Content-Length: 0\r\nContent-Length: 0"), ok},
+		"bare LF":        {"POST / HTTP/1.1\nContent-Length: 1\n\nx", ok},
 		"failed upgrade": {with("Upgrade: websocket"), ok, with("Upgrade: h2c"), ok},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -106,24 +112,129 @@ func TestPipeliningAndHalfClose(t *testing.T) {
 	caller.expectEOF()
 }
 
-func TestAmbiguousRequestIsRefused(t *testing.T) {
-	for request, status := range map[string]int{
-		"POST / HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n": 400,
-		"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\nx":                  400,
+func TestUncertainRequestGoesToApplication(t *testing.T) {
+	const post, chunked = "POST / HTTP/1.1\r\n", "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+	long := strings.Repeat("0", http1.MaxHead)
+	for name, request := range map[string]string{
+		"two framings":     post + "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n",
+		"two lengths":      post + "Content-Length: 1\r\nContent-Length: 2\r\n\r\n",
+		"identity":         post + "Transfer-Encoding: identity\r\n\r\n",
+		"space in framing": post + "Content-Length : 1\r\n\r\n",
+		"HTTP/0.9":         "GET /\r\n",
+		"binary":           "\x00\x01",
+		"chunk with LF":    chunked + "1\nx",
+		"long chunk line":  chunked + long + "1\r\nx",
+		"long and folded":  post + "Cookie: " + long + "\r\n folded\r\n\r\n",
+		"long length":      post + "Content-Length: " + long + "1\r\n\r\n",
 	} {
-		t.Run("", func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			f, caller, app := start(t)
-			caller.send(get + request + get)
-			app.expect(get)
+			caller.send(marked + request)
+			f.accept(f.dev, marked).pass(caller, devOK)
+			// The router may have replaced a backend that was idle for a second.
+			app = f.resume(app, request)
+			app.pass(caller, "anything")
+			caller.pass(app, marked)
+			_ = caller.CloseWrite()
+			app.expectEOF()
 			app.pass(caller, ok)
-			caller.expectStatus(status)
-			caller.expectEOF()
-			if rest, _ := io.ReadAll(app); len(rest) > 0 {
-				t.Errorf("application got %.80q", rest)
-			}
-			f.wantEvent(BadRequest)
+			_ = app.SetLinger(0)
+			app.Close()
+			caller.expectReset()
+			f.wantEvent(PassedUnparsed)
 		})
 	}
+}
+
+// resume expects want on the application's connection or, if that was closed, on a new one.
+func (f *fixture) resume(app peer, want string) peer {
+	f.t.Helper()
+	if _, err := app.Read(make([]byte, 1)); err != nil {
+		return f.accept(f.app, want)
+	}
+	app.expect(want[1:])
+	return app
+}
+
+func TestUncertainResponseGoesToCaller(t *testing.T) {
+	for name, response := range map[string]string{
+		"two lengths":   "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nx",
+		"two framings":  "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\nx",
+		"chunk with LF": "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\nx",
+		"too much":      ok + "more",
+		"two responses": ok + ok,
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, caller, app := start(t)
+			caller.pass(app, get)
+			app.pass(caller, response)
+			caller.pass(app, get)
+			app.pass(caller, ok)
+		})
+	}
+}
+
+func TestCutRequestGoesToApplication(t *testing.T) {
+	for _, request := range []string{"GET / HT", "PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1"} {
+		t.Run("", func(t *testing.T) {
+			_, caller, app := start(t)
+			caller.send(request)
+			_ = caller.CloseWrite()
+			app.expect(request)
+			app.expectEOF()
+			app.pass(caller, ok)
+		})
+	}
+}
+
+func TestOddRequestIsDiverted(t *testing.T) {
+	f, caller, _ := start(t)
+	const odd = "POST / HTTP/1.1\r\nA: b\r\n c\r\nD e: f\r\nX-Dev: me\r\nTransfer-Encoding: chunked\r\n\r\n"
+	caller.send(odd)
+	dev := f.accept(f.dev, odd)
+	// The rest of the connection is not the developer's to see.
+	caller.send("1\nx" + get)
+	caller.expectStatus(http.StatusBadRequest)
+	dev.expectReset()
+	f.wantEvent(BadRequest)
+}
+
+func TestAnnouncedCloseIsLeftToApplication(t *testing.T) {
+	_, caller, app := start(t)
+	caller.pass(app, get)
+	app.pass(caller, "HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+	caller.pass(app, get)
+	_ = app.SetLinger(0)
+	app.Close()
+	caller.expectReset()
+}
+
+func TestIdleConnectionOutlastsItsTunnel(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.takesAll.Store(true)
+	closed := make(chan struct{})
+	f.afterDial.Store(new(func(c net.Conn) net.Conn { return closeNotifier{c, sync.OnceFunc(func() { close(closed) })} }))
+	caller := f.call(get)
+	dev := f.accept(f.dev, get)
+	dev.pass(caller, devOK)
+	f.afterDial.Store(nil)
+	_ = dev.SetLinger(0)
+	dev.Close()
+	<-closed
+	f.takesAll.Store(false)
+	caller.send(get)
+	f.accept(f.app, get).pass(caller, ok)
+}
+
+type closeNotifier struct {
+	net.Conn
+	notify func()
+}
+
+func (c closeNotifier) Close() error {
+	c.notify()
+	return c.Conn.Close()
 }
 
 func TestLongHeadGoesToApplication(t *testing.T) {
@@ -141,26 +252,6 @@ func TestLongHeadGoesToApplication(t *testing.T) {
 			// The next request is routed again.
 			caller.send(marked)
 			f.accept(f.dev, marked).pass(caller, devOK)
-		})
-	}
-}
-
-func TestAmbiguousLongHeadIsRefused(t *testing.T) {
-	long := "Cookie: " + strings.Repeat("x", http1.MaxHead)
-	for fields, status := range map[string]int{
-		"Content-Length: 1\r\n" + long + "\r\nTransfer-Encoding: chunked": 400,
-		long + "\r\n folded":         400,
-		long + "\nContent-Length: 1": 400,
-		"A: \r" + long:               400,
-		"Content-Length: " + strings.Repeat("0", http1.MaxHead) + "1": 431,
-	} {
-		t.Run("", func(t *testing.T) {
-			_, caller, app := start(t)
-			caller.send("POST / HTTP/1.1\r\n" + fields + "\r\n\r\n")
-			if got, _ := io.ReadAll(app); strings.HasSuffix(string(got), "\r\n\r\n") {
-				t.Error("application got the whole head")
-			}
-			caller.expectStatus(status)
 		})
 	}
 }

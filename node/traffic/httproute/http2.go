@@ -2,317 +2,539 @@ package httproute
 
 import (
 	"context"
-	"io"
-	"log"
+	"errors"
 	"math"
-	"net"
-	"net/http"
+	"os"
+	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"trivet/internal/http/http1"
-	"trivet/internal/rpc/connqueue"
+	"golang.org/x/net/http2"
+
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
-// Limits of a caller's HTTP/2 connection. Diverted requests beyond them get status 503.
-const (
-	// maxStreams is as many as the connection's window can be shared by (RFC 9113, section 6.9.1).
-	// A caller with more requests waits, or opens another connection.
-	maxStreams = math.MaxInt32 / uploadWindow
-	// A destination at a breakpoint leaves streams for other destinations, and all diverted requests
-	// together leave streams for the default destination.
-	maxStreamsPerDestination = 2048
-	maxDivertedStreams       = 3072
-
-	// uploadWindow is the flow-control window of a request, in bytes. The connection's
-	// window is the sum for all streams, so stalled uploads cannot exhaust it.
-	uploadWindow = 64 << 10
-	// maxFrameSize is the protocol's default, which keeps read buffers small.
-	maxFrameSize = 16 << 10
-	// maxHeaderBytes limits a head. It is the default of Go servers; other servers allow less.
-	maxHeaderBytes = 1 << 20
-)
-
-// noticeGrace is how long after the shutdown notice new streams are still served.
-const noticeGrace = 3 * time.Second
-
-var discardLog = log.New(io.Discard, "", 0)
-
-func onlyH2C() *http.Protocols {
-	p := new(http.Protocols)
-	p.SetUnencryptedHTTP2(true)
-	return p
-}
-
 // An http2Conn routes the streams of an HTTP/2 connection.
+//
+// The caller's peer is the application: it gets the caller's frames, and the caller gets its frames. Until
+// a stream is diverted, those are the very bytes that were sent. From then on the connection is mixed. The
+// application misses some heads, so all heads are encoded anew, and the caller's windows are shared. Streams
+// keep their IDs everywhere, because a client may skip IDs.
+//
+// If an intercept has the whole port, there is no application, and all streams are diverted.
 type http2Conn struct {
 	*serveState
-	wire *serverConn
-	// ctx is the context of Serve, which outlasts the connection.
+	// ctx ends with the connection.
 	ctx context.Context
-	// upgraded holds the response to the request that upgraded the connection, if any.
-	upgraded atomic.Pointer[upgradedConn]
-	// requestReconnect asks the caller to use a new connection.
-	requestReconnect func()
-	// closed is closed when package net/http is done with the connection.
-	closed <-chan struct{}
-	// busy is set while streams are open. wasBusy is set whenever that changes.
-	busy, wasBusy atomic.Bool
-	// refusing is set once the caller has had time to obey the shutdown notice.
-	refusing atomic.Bool
+	// to is the destination of app.
+	to          Destination
+	caller, app *http2Peer
 
-	mu       sync.Mutex
-	pools    map[Destination]*pool // guarded by mu; nil once the connection has ended
-	diverted int                   // guarded by mu; streams in progress
+	mu sync.Mutex
+	// changed is broadcast when a peer has room, the caller's window has grown, or the connection ends.
+	changed sync.Cond
+	// mu guards the remaining fields.
+	diversions
+	// appStreams holds the streams that are open at the application.
+	appStreams map[uint32]halves
+	// lastStream is the newest stream of the caller. lastAllowed is the limit in the latest GOAWAY frame that it got.
+	lastStream, lastAllowed uint32
+	// alone is set if there is no application, or it has closed while diverted streams go on.
+	alone bool
+	// unchecked is set once the router has lost track of either direction, and diverts nothing more.
+	unchecked bool
+	// greeted is set once the caller has got settings, and acked once its own have been acknowledged.
+	greeted, acked bool
+	// If the router did either before the application, one acknowledgement is not to be passed on.
+	dropCallerAck, dropAppAck bool
+	// leaving is set once the caller is to be asked to reconnect, and toldToLeave once it has got a GOAWAY frame.
+	leaving, toldToLeave bool
+	// debt is the part of the caller's window that diverted responses have used, although the application was granted it.
+	debt int
+	// appWaits is set while the application's data waits for that window. It goes first.
+	appWaits bool
 }
 
-// serveHTTP2 serves conn, which is the caller's connection from its preface on.
-func (s *serveState) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgradedConn) {
-	defer context.AfterFunc(ctx, func() { tunnel.Reset(s.caller) })()
-	closed, reconnect, flushed := make(chan struct{}), make(chan struct{}), make(chan struct{})
-	c := &http2Conn{
-		serveState: s, ctx: ctx, closed: closed, requestReconnect: sync.OnceFunc(func() { close(reconnect) }),
-		pools: map[Destination]*pool{},
-	}
-	c.upgraded.Store(upgraded)
-	out := newBatchConn(conn)
-	in := newFrameReader(&pacedInput{src: conn, out: out})
-	// The preface is not a frame, so it passes unread.
-	in.remaining, in.beforeFrame = len(http2Preface), (&frameGate{conn: c}).beforeFrame
-	sc := &serverConn{batchConn: out, in: in, onClose: sync.OnceFunc(func() { close(closed) })}
-	c.wire = sc
-	s.workers.Go(func() {
-		defer close(flushed)
-		sc.flushLoop()
-	})
-	server := &http.Server{
-		Handler: panics.Handler(c), Protocols: onlyH2C(), ErrorLog: discardLog, ConnState: c.trackState,
-		DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeaderBytes,
-		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: maxFrameSize,
-			MaxReceiveBufferPerStream: uploadWindow, MaxReceiveBufferPerConnection: maxStreams * uploadWindow,
-		},
-	}
-	_ = server.Serve(connqueue.Single(sc)) // returns at once and leaves the connection running
+// halves is a set of the directions of a stream.
+type halves uint8
 
-	c.awaitEnd(closed, reconnect)
-	// The last frames, such as GOAWAY, may still be in a batch. Send them before the close.
-	_ = sc.Close()
-	c.closePools()
-	<-flushed
-	s.closeCaller(ctx)
-}
+const requestHalf, responseHalf halves = 1, 2
 
-// awaitEnd returns when the connection is closed or drained.
-func (c *http2Conn) awaitEnd(closed, reconnect <-chan struct{}) {
-	defer panics.Recover(c.fail)
-	for silent := time.After(HeadTimeout); ; {
-		select {
-		case <-silent:
-			c.workers.Go(c.connectIfUnused) // the destination may be stalled
-			continue
-		case <-closed:
-			return
-		case <-reconnect:
-		case <-c.opts.Drain:
+// serveHTTP2 serves the caller from its preface on. e, unless nil, is a connection to the default
+// destination. If upgraded is set, that has accepted "Upgrade: h2c", and owes the response on stream 1.
+func (s *serveState) serveHTTP2(ctx context.Context, e *earlyConn, upgraded bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c := &http2Conn{serveState: s, ctx: ctx, to: s.router.Default(), appStreams: map[uint32]halves{}, lastAllowed: maxStreamID}
+	c.changed.L = &c.mu
+	c.caller, c.app = c.newPeer(), c.newPeer()
+	c.app.in.maxSize.Store(maxFrameSize)
+	c.caller.attach(s.caller, s.in.Buffered())
+	switch {
+	case upgraded:
+		c.to, c.lastStream, c.appStreams[1] = e.to, 1, responseHalf
+	case !s.router.IsApplication(c.to):
+		e.close()
+		c.to, c.alone, c.app.ending = nil, true, endClose
+		c.greetLocked(http2.Setting{ID: http2.SettingEnableConnectProtocol, Val: 1})
+		c.caller.sendCredit(0, tunnelWindow)
+	case e != nil && (e.to != c.to || e.err != nil):
+		e.close()
+		e = nil
+	}
+	stop := context.AfterFunc(ctx, c.abort)
+	var peers sync.WaitGroup
+	if !c.alone {
+		c.start(&peers, func() { c.serveApp(&peers, e) })
+	}
+	c.start(&peers, c.writeCaller)
+	c.start(&peers, func() { c.readCaller(e) })
+	c.awaitEnd(&peers)
+	if stop() {
+		tunnel.Drain(ctx, s.caller) // a close with unread input is a reset
+		s.closeCleanly()
+		if c.app.conn != nil {
+			_ = c.app.conn.Close()
 		}
-		c.drain(closed)
-		return
 	}
 }
 
-// connectIfUnused connects to the default destination for a caller that has sent no request.
-// When the destination times out and closes that connection, the caller's connection is closed too.
-func (c *http2Conn) connectIfUnused() {
+func (c *http2Conn) start(wg *sync.WaitGroup, work func()) {
+	wg.Go(func() {
+		defer panics.Recover(c.fail)
+		work()
+	})
+}
+
+// update calls f under the mutex, and then sends what that has made possible.
+func (c *http2Conn) update(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f()
+	c.pumpLocked()
+}
+
+// awaitEnd waits for peers, and meanwhile looks after a connection that is to be drained.
+func (c *http2Conn) awaitEnd(peers *sync.WaitGroup) {
+	ended := make(chan struct{})
+	go func() {
+		peers.Wait()
+		close(ended)
+	}()
+	select {
+	case <-ended:
+	case <-c.opts.Drain:
+		c.update(c.askToReconnectLocked)
+		<-ended
+	}
+}
+
+// abort resets all connections at once.
+func (c *http2Conn) abort() {
 	defer panics.Recover(c.fail)
 	c.mu.Lock()
-	unused := len(c.pools) == 0
-	c.mu.Unlock()
-	if !unused {
+	defer c.mu.Unlock()
+	for _, p := range []*http2Peer{c.caller, c.app} {
+		p.finish(endReset)
+		if p.conn != nil {
+			tunnel.Reset(p.conn)
+		}
+	}
+	c.endDiversionsLocked()
+	c.changed.Broadcast()
+}
+
+func (c *http2Conn) writeCaller() {
+	if c.endOutput(c.caller) == endClose {
+		_ = c.caller.conn.SetReadDeadline(time.Now().Add(lingerTimeout))
+	}
+}
+
+// endOutput writes to the caller or the application, and then passes on a half close or a reset.
+func (c *http2Conn) endOutput(p *http2Peer) ending {
+	e := c.writeOutput(p)
+	if e == endClose {
+		_ = tunnel.CloseWrite(p.conn)
+	} else {
+		tunnel.Drain(c.ctx, p.conn)
+		c.cancel()
+	}
+	return e
+}
+
+// serveApp connects to the application. Diverted streams do not wait for that.
+func (c *http2Conn) serveApp(peers *sync.WaitGroup, e *earlyConn) {
+	if e == nil {
+		e = &earlyConn{}
+		e.conn, e.err = c.router.Dial(c.ctx, c.to)
+	}
+	if e.err != nil {
+		c.update(func() { c.endAppLocked(endReset) })
 		return
 	}
-	d := Decision{To: c.router.Default()}
-	p := c.acquirePool(d)
-	if p == nil {
-		return // the connection has ended
+	c.update(func() { c.app.attach(e.conn, e.received) })
+	if c.ctx.Err() != nil {
+		tunnel.Reset(e.conn) // abort has missed it
 	}
-	defer c.releasePool(p, d)
-	if m, err := p.reserve(p.ctx); err == nil {
-		p.release(m)
+	c.start(peers, c.readApp)
+	c.endOutput(c.app)
+}
+
+func (c *http2Conn) readCaller(e *earlyConn) {
+	in, sent := c.caller.in, 0
+	if e != nil {
+		sent = e.sent
+	}
+	err := in.fill(len(http2Preface))
+	if err == nil && string(in.buffered()[:len(http2Preface)]) != http2Preface {
+		err = errBadFrame
+	}
+	if err == nil {
+		c.update(func() { c.app.write([]byte(http2Preface[sent:])) })
+		in.start += len(http2Preface)
+	}
+	// A caller that does not read must not pile up the router's replies.
+	for replies := 0; err == nil; {
+		var f *frame
+		f, err = in.next()
+		if err != nil {
+			break
+		}
+		c.update(func() {
+			before := c.caller.unsent()
+			c.fromCallerLocked(f)
+			replies += c.caller.unsent() - before
+			c.awaitRoomLocked(c.app)
+			if replies > maxUnsent {
+				replies = 0
+				c.awaitRoomLocked(c.caller)
+			}
+		})
+	}
+	end := c.copyRest(c.app, c.caller, err)
+	c.update(func() { c.endCallerLocked(end) })
+}
+
+func (c *http2Conn) readApp() {
+	f, err := c.app.in.next()
+	for ; err == nil; f, err = c.app.in.next() {
+		c.update(func() {
+			c.fromAppLocked(f)
+			c.awaitRoomLocked(c.caller)
+		})
+	}
+	end := c.copyRest(c.caller, c.app, err)
+	c.update(func() { c.endAppLocked(end) })
+}
+
+func (c *http2Conn) awaitRoomLocked(p *http2Peer) {
+	for p.isFull() {
+		c.changed.Wait()
 	}
 }
 
-func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
-	defer panics.Recover(c.fail)
-	c.wasBusy.Store(true)
-	c.busy.Store(state != http.StateIdle)
-}
-
-// drain tells the caller to open no more streams, and waits until it has closed the
-// connection or left it idle.
-func (c *http2Conn) drain(closed <-chan struct{}) {
-	c.wire.sendShutdownNotice()
-	defer time.AfterFunc(noticeGrace, func() { c.refusing.Store(true) }).Stop()
+// copyRest passes on the input of src that is not made of readable frames, for dst to judge. err is
+// what reading the next frame has returned. The result says how the input has ended.
+func (c *http2Conn) copyRest(dst, src *http2Peer, err error) ending {
+	unreadable := errors.Is(err, errBadFrame)
+	if unreadable {
+		c.router.Observe(PassedUnparsed)
+	}
+	if unreadable || len(src.in.buffered()) > 0 {
+		c.update(func() { c.stopCheckingLocked(dst, unreadable) })
+	}
+	if unreadable {
+		err = nil
+	}
 	for {
+		c.update(func() {
+			dst.write(src.in.buffered())
+			c.awaitRoomLocked(dst)
+		})
+		src.in.start = len(src.in.buf)
+		switch {
+		case isEOF(err), errors.Is(err, os.ErrDeadlineExceeded):
+			return endClose
+		case err != nil:
+			return endReset
+		}
+		err = src.in.fill(1)
+	}
+}
+
+// stopCheckingLocked prepares dst for input that the router cannot follow.
+func (c *http2Conn) stopCheckingLocked(dst *http2Peer, unreadable bool) {
+	c.unchecked = true
+	c.endDiversionsLocked()
+	switch {
+	case c.alone:
+		c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(http2.ErrCodeProtocol)))
+		c.caller.finish(endClose)
+	case unreadable && c.isMixed():
+		// dst has another table than the sender's, and might read other fields. No table has the index 0.
+		dst.sendBlock(http2.FrameHeaders, 0, c.lastStream+2, []byte{0x80})
+		dst.finish(endClose)
+	}
+	dst.opaque = true
+}
+
+func (c *http2Conn) endCallerLocked(end ending) {
+	c.caller.readEnded = true
+	c.endDiversionsLocked()
+	c.app.finish(end)
+	switch {
+	case end == endReset && (c.alone || c.app.conn == nil):
+		c.cancel()
+	case c.alone:
+		c.caller.finish(endClose)
+	}
+	c.checkGoneLocked(c.caller)
+	c.changed.Broadcast()
+}
+
+// endAppLocked passes on the end of the application's connection. But an application that owes no response
+// has probably found the connection idle, so diverted streams go on.
+func (c *http2Conn) endAppLocked(end ending) {
+	c.app.readEnded = true
+	defer c.changed.Broadcast()
+	if len(c.streams) > 0 && !c.isAppResponding() {
+		c.alone = true
+		c.app.finish(endClose)
+		clear(c.appStreams)
+		c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(http2.ErrCodeNo)))
+		c.askToReconnectLocked()
+		return
+	}
+	c.caller.finish(end)
+	c.endDiversionsLocked()
+	c.checkGoneLocked(c.app)
+}
+
+func (c *http2Conn) isAppResponding() bool {
+	for _, open := range c.appStreams {
+		if open&responseHalf != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// checkGoneLocked resets the other side if p has closed and then been written to, as its kernel would have.
+func (c *http2Conn) checkGoneLocked(p *http2Peer) {
+	switch {
+	case !p.readEnded || !p.writeFailed:
+	case p == c.caller:
+		c.cancel()
+	case p == c.app && !c.alone:
+		c.caller.finish(endReset)
+	}
+}
+
+// greetLocked sends what must precede a diverted response, unless the application has done so.
+func (c *http2Conn) greetLocked(settings ...http2.Setting) {
+	if !c.greeted {
+		c.greeted, c.dropCallerAck = true, true
+		c.caller.sendSettings(settings...)
+	}
+	if !c.acked && c.caller.hasSettings {
+		c.acked, c.dropAppAck = true, true
+		c.caller.send(http2.FrameSettings, http2.FlagSettingsAck, 0, nil)
+	}
+}
+
+func (c *http2Conn) fromCallerLocked(f *frame) {
+	isNew := f.stream > c.lastStream && f.stream%2 == 1
+	switch _, isApps := c.appStreams[f.stream]; {
+	case f.stream == 0:
+		c.controlFromCallerLocked(f)
+	case isNew && f.kind == http2.FrameHeaders:
+		c.openLocked(f)
+	case isApps || isNew || f.stream%2 == 0 || !c.isMixed():
+		c.trackLocked(f, requestHalf)
+		c.passLocked(c.app, f)
+	default:
+		// The stream is diverted or closed. The application may never have heard of it.
+		c.divertedFromCallerLocked(f)
+	}
+}
+
+func (c *http2Conn) controlFromCallerLocked(f *frame) {
+	switch {
+	case f.kind == http2.FrameSettings && f.isAck() && c.dropCallerAck:
+		c.dropCallerAck = false
+		return
+	case f.kind == http2.FrameSettings && !f.isAck():
+		c.caller.applySettings(f)
+		if c.alone {
+			c.acked = true
+			c.caller.send(f.kind, http2.FlagSettingsAck, 0, nil)
+		}
+	case f.kind == http2.FramePing && !f.isAck() && (c.alone || c.explainsPing || len(c.streams) > 0):
+		// gRPC servers end a connection for pings that their own streams do not explain.
+		c.explainsPing = false
+		c.caller.send(f.kind, http2.FlagPingAck, 0, f.payload)
+		return
+	case f.kind == http2.FrameWindowUpdate:
+		n := int(f.number())
+		repaid := min(n, c.debt)
+		c.caller.window, c.debt = c.caller.window+n, c.debt-repaid
+		c.changed.Broadcast()
+		if repaid > 0 {
+			c.app.sendCredit(0, n-repaid)
+			return
+		}
+	}
+	c.app.write(f.raw)
+}
+
+// openLocked routes a new stream.
+func (c *http2Conn) openLocked(f *frame) {
+	c.lastStream = f.stream
+	if c.isShed() || c.memoryLevel() >= MemoryLow {
+		c.askToReconnectLocked()
+	}
+	// The caller will send a stream beyond lastAllowed again, and the application ignores it.
+	if f.stream <= c.lastAllowed {
+		if d := c.route(f); d.To != c.to && !c.unchecked {
+			c.divertLocked(f, d)
+			return
+		}
+		c.appStreams[f.stream] = requestHalf | responseHalf
+		c.trackLocked(f, requestHalf)
+	}
+	c.passLocked(c.app, f)
+}
+
+// trackLocked notes what a frame in the given direction ends of a stream of the application.
+func (c *http2Conn) trackLocked(f *frame, half halves) {
+	switch {
+	case f.kind == http2.FrameRSTStream, f.endsStream() && c.appStreams[f.stream]&^half == 0:
+		delete(c.appStreams, f.stream)
+	case f.endsStream():
+		c.appStreams[f.stream] &^= half
+	case f.kind == http2.FramePushPromise && half == responseHalf:
+		c.appStreams[f.number()] = responseHalf
+	}
+}
+
+// passLocked forwards a frame between the caller and the application.
+func (c *http2Conn) passLocked(to *http2Peer, f *frame) {
+	if f.hasFields() && c.isMixed() {
+		to.sendBlock(f.kind, f.flags, f.stream, encodeFields(f.payload, f.fields))
+	} else {
+		to.write(f.raw)
+	}
+}
+
+func (c *http2Conn) fromAppLocked(f *frame) {
+	defer c.trackLocked(f, responseHalf)
+	switch {
+	case f.kind == http2.FrameSettings && !f.isAck():
+		c.app.applySettings(f)
+		c.caller.in.maxSize.Store(max(c.caller.in.maxSize.Load(), int64(c.app.frameSize)))
+		c.greeted = true
+		defer c.sendNoticeLocked()
+	case f.kind == http2.FrameSettings && c.dropAppAck:
+		c.dropAppAck = false
+		return
+	case f.kind == http2.FrameSettings:
+		c.acked = true
+	case f.kind == http2.FrameGoAway:
+		c.passGoAwayLocked(f)
+		return
+	case f.kind == http2.FrameData && c.debt > 0 && f.flowSize() > c.caller.window:
+		c.passInPiecesLocked(f)
+		return
+	case f.kind == http2.FrameData:
+		c.caller.window -= f.flowSize()
+	}
+	c.passLocked(c.caller, f)
+}
+
+// passInPiecesLocked forwards data of the application as the caller's window allows.
+func (c *http2Conn) passInPiecesLocked(f *frame) {
+	c.appWaits = true
+	for rest := f.payload; c.caller.ending == endNotYet && !c.caller.readEnded; {
+		n := c.caller.sendData(f.flags, f.stream, rest, len(rest))
+		if n == len(rest) {
+			break
+		}
+		rest = rest[n:]
+		if n == 0 {
+			c.changed.Wait()
+		}
+	}
+	c.appWaits = false
+	padding := f.flowSize() - len(f.payload) // which the caller has not seen, and will not give back
+	c.app.sendCredit(0, padding)
+	c.app.sendCredit(f.stream, padding)
+}
+
+// passGoAwayLocked forwards the application's GOAWAY frame. That must not disown diverted streams, which the
+// caller would then send again, so the application's streams among them are refused one by one.
+func (c *http2Conn) passGoAwayLocked(f *frame) {
+	last := f.number()
+	if c.isMixed() {
+		c.sendGoAwayLocked(max(last, c.lastDiverted), f.payload[4:])
+	} else {
+		c.lastAllowed, c.toldToLeave = last, true
+		c.caller.write(f.raw)
+	}
+	for id := range c.appStreams {
+		if id <= last || id%2 == 0 {
+			continue
+		}
+		delete(c.appStreams, id)
+		if id <= c.lastAllowed {
+			c.caller.sendReset(id, http2.ErrCodeRefusedStream)
+		}
+	}
+}
+
+// sendGoAwayLocked sends a GOAWAY frame. reason is its error code and debug data.
+func (c *http2Conn) sendGoAwayLocked(last uint32, reason []byte) {
+	c.lastAllowed, c.toldToLeave = min(last, c.lastAllowed), true
+	c.caller.send(http2.FrameGoAway, 0, 0, slices.Concat(encodeNumber(c.lastAllowed), reason))
+}
+
+// askToReconnectLocked tells the caller to open no more streams, and closes the connection once it stays idle.
+func (c *http2Conn) askToReconnectLocked() {
+	if c.leaving {
+		return
+	}
+	c.leaving = true
+	c.sendNoticeLocked()
+	c.start(&c.workers, c.closeWhenIdle)
+}
+
+// sendNoticeLocked sends a GOAWAY frame with the highest stream ID, which refuses no request that is
+// already on its way (RFC 9113, section 6.8).
+func (c *http2Conn) sendNoticeLocked() {
+	if c.leaving && c.greeted && !c.toldToLeave {
+		c.sendGoAwayLocked(maxStreamID, encodeNumber(uint32(http2.ErrCodeNo)))
+	}
+}
+
+func (c *http2Conn) closeWhenIdle() {
+	// Idle means no stream for a whole interval, not just at one moment.
+	for idleAt := uint32(math.MaxUint32); ; {
+		c.update(func() {
+			switch {
+			case len(c.streams)+len(c.appStreams) > 0 || !c.toldToLeave || c.unchecked:
+				idleAt = math.MaxUint32
+			case idleAt != c.lastStream:
+				idleAt = c.lastStream
+			default:
+				c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(http2.ErrCodeNo)))
+				c.caller.finish(endClose)
+				c.app.finish(endClose)
+			}
+		})
 		select {
-		case <-closed:
+		case <-c.ctx.Done():
 			return
 		case <-time.After(lingerTimeout):
 		}
-		// Idle means no stream for a whole interval, not just at this moment.
-		if !c.busy.Load() && !c.wasBusy.Swap(false) {
-			return
-		}
 	}
-}
-
-// ServeHTTP routes one stream.
-func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if !c.beginHandler() {
-		panic(http.ErrAbortHandler)
-	}
-	defer c.workers.Done()
-	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
-		u.respond(w, r)
-		return
-	}
-	var d Decision
-	if isTooLong(r) {
-		c.router.Observe(PassedLong)
-		d.To = c.router.Default()
-	} else {
-		d = c.route(r)
-	}
-	p := c.acquirePool(d)
-	if p == nil {
-		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
-		return
-	}
-	defer c.releasePool(p, d)
-
-	body := startUpload(r)
-	defer body.stop()
-	err := p.forward(w, r, body)
-	if err != nil {
-		c.passFailure(w, r, d.Diverted, err)
-	}
-}
-
-// beginHandler makes Serve wait for the handler, which must call c.workers.Done. It returns false if the connection has ended.
-func (c *http2Conn) beginHandler() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.pools == nil {
-		return false
-	}
-	c.workers.Add(1)
-	return true
-}
-
-// isTooLong reports whether the head of r exceeds the limits up to which HTTP/1 heads are routed.
-func isTooLong(r *http.Request) bool {
-	size, fields := len(r.Method)+len(r.RequestURI)+len(r.Host), 0
-	for name, values := range r.Header {
-		for _, value := range values {
-			size += len(name) + len(value)
-		}
-		fields += len(values)
-	}
-	return size > http1.MaxHead || fields > http1.MaxFields
-}
-
-// A requestView presents an HTTP/2 request to a Router.
-type requestView struct {
-	http1.Request
-	text []byte
-}
-
-var requestViews = sync.Pool{New: func() any { return new(requestView) }}
-
-func (v *requestView) store(s string) []byte {
-	v.text = append(v.text, s...)
-	return v.text[len(v.text)-len(s):]
-}
-
-func (c *http2Conn) route(r *http.Request) Decision {
-	v := requestViews.Get().(*requestView)
-	defer requestViews.Put(v)
-	v.Reset()
-	v.text = v.text[:0]
-	v.Method, v.Target = v.store(r.Method), v.store(r.RequestURI)
-	v.Fields = append(v.Fields, http1.Field{Name: v.store("host"), Value: v.store(r.Host)})
-	for name, values := range r.Header {
-		for _, value := range values {
-			v.Fields = append(v.Fields, http1.Field{Name: v.store(name), Value: v.store(value)})
-		}
-	}
-	return c.router.Route(&v.Request)
-}
-
-// acquirePool registers a stream. It returns nil at a limit or after the connection has ended.
-func (c *http2Conn) acquirePool(d Decision) *pool {
-	defer progress.Watch().End()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.pools == nil {
-		return nil
-	}
-	p := c.pools[d.To]
-	if p == nil {
-		c.prunePoolsLocked()
-		p = newPool(c, d)
-		c.pools[d.To] = p
-	}
-	if d.Diverted {
-		if p.streams >= maxStreamsPerDestination || c.diverted >= maxDivertedStreams {
-			c.router.Observe(Overloaded)
-			return nil
-		}
-		c.diverted++
-	}
-	p.streams++
-	return p
-}
-
-func (c *http2Conn) releasePool(p *pool, d Decision) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	p.streams--
-	if d.Diverted {
-		c.diverted--
-	}
-	p.lastUsed = time.Now()
-}
-
-// prunePoolsLocked keeps a long-lived connection from collecting former destinations.
-func (c *http2Conn) prunePoolsLocked() {
-	for to, p := range c.pools {
-		if p.diverted && p.streams == 0 && time.Since(p.lastUsed) > time.Minute {
-			p.close()
-			delete(c.pools, to)
-		}
-	}
-}
-
-func (c *http2Conn) closePools() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, p := range c.pools {
-		p.close()
-	}
-	c.pools = nil
-}
-
-// DialHandler returns a connection for [Router.Dial] on which h serves HTTP/1 and HTTP/2, until
-// the connection is closed.
-func DialHandler(h http.Handler) net.Conn {
-	near, far := tunnel.Pipe()
-	server := &http.Server{Handler: panics.Handler(h), Protocols: onlyH2C(), ErrorLog: discardLog}
-	server.Protocols.SetHTTP1(true)
-	_ = server.Serve(connqueue.Single(far)) // returns at once and leaves the connection running
-	return near
 }

@@ -14,11 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"golang.org/x/net/http2"
-	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -29,6 +26,12 @@ import (
 
 	"trivet/test/kit/wait"
 )
+
+func onlyH2C() *http.Protocols {
+	p := new(http.Protocols)
+	p.SetUnencryptedHTTP2(true)
+	return p
+}
 
 func serveH2C(t testing.TB, ln net.Listener, h http.HandlerFunc) {
 	s := &http.Server{Handler: h, Protocols: onlyH2C()}
@@ -58,7 +61,10 @@ func dialGRPC(t testing.TB, ln net.Listener) healthpb.HealthClient {
 }
 
 func (p peer) startHTTP2() *http.ClientConn {
-	cc, err := newClientConn(p.t.Context(), p, tunnelWindow)
+	transport := &http.Transport{
+		Protocols: onlyH2C(), DisableCompression: true, DialContext: func(context.Context, string, string) (net.Conn, error) { return p, nil },
+	}
+	cc, err := transport.NewClientConn(p.t.Context(), "http", "a:80")
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -82,12 +88,12 @@ func post(ctx context.Context, cc *http.ClientConn, header string, body io.Reade
 }
 
 // A NotFound response consists of trailers only, which a proxy can split in a race. The low
-// stream limit makes the application refuse streams on each new connection.
+// stream limit makes diverted streams wait for each other.
 func TestGRPC(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	serveGRPC(t, f.app, "app", grpc.MaxConcurrentStreams(4))
-	serveGRPC(t, f.dev, "dev")
+	serveGRPC(t, f.app, "app", grpc.MaxConcurrentStreams(16))
+	serveGRPC(t, f.dev, "dev", grpc.MaxConcurrentStreams(2))
 	client := dialGRPC(t, f.front)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*testTimeout)
 	defer cancel()
@@ -150,87 +156,67 @@ func (b endlessBody) Read(p []byte) (int, error) {
 
 func TestBreakpointDelaysNobodyElse(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t) // f.dev never reads
+	const uploads, window = 20, 1 << 20 // that of Go's server, for the connection and each stream
+	f := newFixture(t)                  // f.dev never reads
 	serveH2C(t, f.app, echo)
-	// Filling the windows moves 128 MiB, which is slow under the race detector.
-	const timeout = 6 * testTimeout
-	caller := f.call("")
-	_ = caller.SetDeadline(time.Now().Add(timeout))
-	cc := caller.startHTTP2()
+	cc := f.call("").startHTTP2()
 	checkApp := func() {
 		t.Helper()
-		body := strings.Repeat("x", 1<<20)
+		body := strings.Repeat("x", 3*window)
 		if got := post(t.Context(), cc, "X-Other", strings.NewReader(body)); got != "200 "+body {
 			t.Fatalf("unmarked request: %.80s", got)
 		}
 	}
 	checkApp()
 	var sent atomic.Int64
-	results := make(chan string, maxStreamsPerDestination+1)
-	for range cap(results) {
+	results := make(chan string, uploads)
+	for range uploads {
 		go func() { results <- post(t.Context(), cc, "X-Dev", endlessBody{&sent}) }()
 	}
-	if got := <-results; !strings.HasPrefix(got, "503") {
-		t.Errorf("request beyond the limit: %s", got)
-	}
-	wait.For(t, timeout, "uploads fill their windows", func() error {
-		if n := sent.Load(); n < maxStreamsPerDestination*uploadWindow {
-			return fmt.Errorf("%d bytes sent", n)
-		}
-		return nil
-	})
+	wait.Until(t, "uploads fill their windows", func() bool { return sent.Load() >= uploads*window })
 	checkApp()
 	f.dev.Close()
-	if got := <-results; !strings.HasPrefix(got, "502") {
-		t.Errorf("request to a process that exited: %s", got)
+	for range uploads {
+		if got := <-results; !strings.HasPrefix(got, "502") {
+			t.Errorf("request to a process that exited: %s", got)
+		}
 	}
 	checkApp()
 }
 
-// A framePeer is a peer that speaks HTTP/2 frame by frame.
-type framePeer struct {
-	*http2.Framer
-	t testing.TB
-}
-
-func (p peer) startFrames(preface string) framePeer {
-	p.send(preface)
-	fp := framePeer{http2.NewFramer(p, p), p.t}
-	_ = fp.WriteSettings()
-	return fp
-}
-
-func (p framePeer) sendHeaders(stream uint32, end bool, pairs ...string) {
-	var block bytes.Buffer
-	for i := 0; i < len(pairs); i += 2 {
-		_ = hpack.NewEncoder(&block).WriteField(hpack.HeaderField{Name: pairs[i], Value: pairs[i+1]})
+// The caller's window is the smallest possible, and the application believes that it has all of it.
+func TestLargeBodiesShareTheWindows(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	serveH2C(t, f.app, echo)
+	serveH2C(t, f.dev, echo)
+	transport := &http.Transport{Protocols: onlyH2C(), HTTP2: &http.HTTP2Config{MaxReceiveBufferPerConnection: 64 << 10}}
+	cc, err := transport.NewClientConn(t.Context(), "http", f.front.Addr().String())
+	if err != nil {
+		t.Fatal(err)
 	}
-	_ = p.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: block.Bytes(), EndStream: end, EndHeaders: true})
-}
-
-func (p framePeer) post(stream uint32, header, body string) {
-	p.sendHeaders(stream, false, ":method", "POST", ":scheme", "http", ":path", "/", header, "1")
-	_ = p.WriteData(stream, true, []byte(body))
-}
-
-func (p framePeer) await(kind http2.FrameType) http2.Frame {
-	p.t.Helper()
-	for {
-		frame, err := p.ReadFrame()
-		if err != nil {
-			p.t.Fatalf("await %v: %v", kind, err)
-		}
-		if h := frame.Header(); h.Type == kind && h.Length > 0 {
-			return frame
-		}
+	defer cc.Close()
+	var wg sync.WaitGroup
+	for _, header := range []string{"X-Other", "X-Dev", "X-Other", "X-Dev"} {
+		wg.Go(func() {
+			body := strings.Repeat(rand.Text(), 200_000)
+			if got := post(t.Context(), cc, header, strings.NewReader(body)); got != "200 "+body {
+				t.Errorf("%s: got %d bytes: %.80s", header, len(got), got)
+			}
+		})
 	}
+	wg.Wait()
 }
 
-func (p framePeer) expectData(stream uint32, want string) {
-	p.t.Helper()
-	frame := p.await(http2.FrameData).(*http2.DataFrame)
-	if d := cmp.Diff([]any{stream, want}, []any{frame.StreamID, string(frame.Data())}); d != "" {
-		p.t.Fatalf("stream and data (-want +got):\n%s", d)
+// A gRPC client pings when it gets data, and a server ends a connection whose pings it cannot explain.
+func TestDivertedCallsCauseNoPingsAtTheApplication(t *testing.T) {
+	c := startMixed(t)
+	c.client.sync()
+	c.client.post(5, "x-other", "body")
+	for frame, err := c.server.ReadFrame(); err != nil || frame.Header().StreamID != 5; frame, err = c.server.ReadFrame() {
+		if err != nil || frame.Header().Type == http2.FramePing {
+			t.Fatalf("application got %v, %v", frame, err)
+		}
 	}
 }
 
@@ -248,12 +234,9 @@ func TestUpgradeToHTTP2(t *testing.T) {
 	client.post(3, "x-dev", "second")
 	client.expectData(3, "second")
 
+	client.post(5, "x-other", "third")
 	app.expect(http2Preface)
-	for frame, err := server.ReadFrame(); err == nil; frame, err = server.ReadFrame() {
-		if frame.Header().Type == http2.FrameHeaders {
-			t.Error("application got the placeholder request")
-		}
-	}
+	server.expectData(5, "third")
 }
 
 func TestDivertedRequestCannotUpgradeToHTTP2(t *testing.T) {
@@ -276,19 +259,6 @@ func TestSilentHTTP2CallerIsRouted(t *testing.T) {
 	client.expectData(1, "body")
 }
 
-func TestGoAwayFailsNoRequest(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	client := f.call("").startFrames(http2Preface)
-	client.post(1, "x-other", "body")
-	server := f.accept(f.app, http2Preface).startFrames("")
-	server.expectData(1, "body")
-	_ = server.WriteGoAway(0, http2.ErrCodeNo, nil)
-	client.await(http2.FrameGoAway)
-	serveH2C(t, f.app, echo)
-	client.expectData(1, "body")
-}
-
 func TestHTTP2DrainServesCrossingRequest(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -302,6 +272,46 @@ func TestHTTP2DrainServesCrossingRequest(t *testing.T) {
 	if _, err := io.Copy(io.Discard, caller); err != nil {
 		t.Errorf("idle connection ended with %v, want EOF", err)
 	}
+}
+
+func TestLostGRPCServerIsUnavailable(t *testing.T) {
+	t.Parallel()
+	for _, header := range []string{"x-other", "x-dev"} {
+		f := newFixture(t)
+		servers := map[string]*grpc.Server{"x-other": serveGRPC(t, f.app, ""), "x-dev": serveGRPC(t, f.dev, "")}
+		ctx := metadata.AppendToOutgoingContext(t.Context(), header, "1")
+		watch, err := dialGRPC(t, f.front).Watch(ctx, new(healthpb.HealthCheckRequest))
+		for err == nil {
+			_, err = watch.Recv()
+			servers[header].Stop()
+		}
+		if status.Code(err) != codes.Unavailable {
+			t.Errorf("%s: stream ended with %v, want Unavailable", header, err)
+		}
+	}
+}
+
+func TestLongHTTP2HeadGoesToApplication(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	serveH2C(t, f.app, echo)
+	serveH2C(t, f.dev, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
+	cc := f.call("").startHTTP2()
+	for range 2 { // the second time, the connection is mixed
+		for name, values := range map[string][]string{"bytes": {strings.Repeat("x", 200<<10)}, "fields": make([]string, 5000)} {
+			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://a/", nil)
+			req.Header = http.Header{"A": values, "X-Dev": {"me"}}
+			resp, err := cc.RoundTrip(req)
+			if err != nil || resp.StatusCode != http.StatusOK {
+				t.Fatalf("too many %s: got %v, %v", name, resp, err)
+			}
+			resp.Body.Close()
+		}
+		if got := post(t.Context(), cc, "X-Dev", nil); got != "418 " {
+			t.Errorf("short request: %s", got)
+		}
+	}
+	f.wantEvent(PassedLong)
 }
 
 func BenchmarkGRPC(b *testing.B) {

@@ -7,9 +7,8 @@ import (
 	"time"
 )
 
-// HeadTimeout is how long the router waits for the rest of an HTTP/1 head, or for the first
-// request of an HTTP/2 connection. It then lets the default destination see the caller, so that
-// the destination's own timeouts apply.
+// HeadTimeout is how long the router waits for the rest of an HTTP/1 head. It then lets the default
+// destination see the caller, so that the destination's own timeouts apply.
 const HeadTimeout = 2 * time.Second
 
 // A MemoryLevel says how much memory the process has left.
@@ -21,8 +20,7 @@ const (
 	// MemoryLow asks an HTTP/2 caller that opens a stream to move to a new connection, which can
 	// go around the router. No request fails because of it.
 	MemoryLow
-	// MemoryExhausted also turns that stream away as unprocessed, so that the caller can send it
-	// again, and stops reading the bodies of HTTP/2 requests.
+	// MemoryExhausted also refuses diverted HTTP/2 streams. The application's streams take no memory.
 	MemoryExhausted
 )
 
@@ -39,8 +37,8 @@ func (s *serveState) isShed() bool { return s.opts.Shed != nil && s.opts.Shed() 
 // A callerInput reads from the caller.
 type callerInput struct {
 	io.Reader
-	// beforeRead may be nil. It belongs to the reading goroutine.
-	beforeRead func()
+	// beforeRead may be nil. Its error fails the read. It belongs to the reading goroutine.
+	beforeRead func() error
 	// arrived is cleared between HTTP/1 requests.
 	arrived inputFlag
 }
@@ -55,7 +53,9 @@ type inputFlag struct {
 
 func (in *callerInput) Read(p []byte) (int, error) {
 	if in.beforeRead != nil {
-		in.beforeRead()
+		if err := in.beforeRead(); err != nil {
+			return 0, err
+		}
 	}
 	return in.Reader.Read(p)
 }

@@ -58,33 +58,9 @@ func TestStalledApplicationDelaysNoDivertedRequest(t *testing.T) {
 	f.accept(f.dev, marked).pass(caller, devOK)
 }
 
-func TestStalledDialDelaysNoOtherStream(t *testing.T) {
-	f, client, server := startStream(t)
-	_ = server.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1})
-	server.sendHeaders(1, false, ":status", "200")
-	client.await(http2.FrameHeaders) // the router has the settings
-
-	f.appStalled.Store(true)
-	client.post(3, "x-other", "waiting")
-	wait.Until(t, "the router dials another connection", func() bool { return f.stalledDials.Load() > 0 })
-	_ = server.WriteData(1, true, []byte("rest"))
-	client.expectData(1, "rest")
-	server.expectData(3, "waiting")
-}
-
-func TestBrokenHTTP2ApplicationGetsNoAnswerInItsName(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	client := f.call("").startFrames(http2Preface)
-	client.post(1, "x-other", "body")
-	app := f.accept(f.app, http2Preface)
-	app.startFrames("").expectData(1, "body")
-	app.Close()
-	client.expectReset(1, http2.ErrCodeInternal)
-}
-
 func TestShedCallersAreAskedToReconnect(t *testing.T) {
-	f, client, server := startStream(t)
+	c := startStream(t)
+	f, client, server := c.fixture, c.client, c.server
 	f.shed.Store(true)
 	client.post(3, "x-other", "still served")
 	client.await(http2.FrameGoAway)

@@ -3,9 +3,10 @@ package httproute
 import (
 	"bytes"
 	"fmt"
-	"net/http"
 	"regexp"
 	"strings"
+
+	"golang.org/x/net/http2/hpack"
 )
 
 var (
@@ -28,18 +29,21 @@ func privateControl(values []string) string {
 	return strings.Join(kept, ", ")
 }
 
-// makeHeaderPrivate keeps an HTTP/2 response out of shared caches.
-func makeHeaderPrivate(h http.Header) {
-	control := privateControl(h.Values("Cache-Control"))
-	for name := range h {
-		if cacheField.MatchString(name) {
-			delete(h, name)
+// makeFieldsPrivate keeps an HTTP/2 response out of shared caches.
+func makeFieldsPrivate(fields []hpack.HeaderField) (out []hpack.HeaderField) {
+	var values []string
+	for _, field := range fields {
+		switch {
+		case field.Name == "cache-control":
+			values = append(values, field.Value)
+		case !cacheField.MatchString(field.Name):
+			out = append(out, field)
 		}
 	}
-	h.Set("Cache-Control", control)
+	return append(out, hpack.HeaderField{Name: "cache-control", Value: privateControl(values)})
 }
 
-// makeHeadPrivate is like makeHeaderPrivate for the head of an HTTP/1 response. The other lines
+// makeHeadPrivate is like makeFieldsPrivate for the head of an HTTP/1 response. The other lines
 // keep their bytes and their order.
 func makeHeadPrivate(head []byte) (out []byte) {
 	var values []string

@@ -1,12 +1,9 @@
 package httproute
 
 import (
-	"bufio"
-	"net/http"
-	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
+	"golang.org/x/net/http2"
 )
 
 func TestMakePrivate(t *testing.T) {
@@ -24,14 +21,14 @@ func TestMakePrivate(t *testing.T) {
 		if got := string(makeHeadPrivate([]byte(head))); got != wantHead {
 			t.Errorf("makeHeadPrivate(%q) = %q, want %q", head, got, wantHead)
 		}
-		resp, err := http.ReadResponse(bufio.NewReader(strings.NewReader(head)), nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		resp.Body.Close()
-		makeHeaderPrivate(resp.Header)
-		if diff := cmp.Diff(http.Header{"Cache-Control": {want}, "Etag": {`"a"`}, "Content-Length": {"0"}}, resp.Header); diff != "" {
-			t.Errorf("makeHeaderPrivate(%q) (-want +got):\n%s", fields, diff)
-		}
 	}
+}
+
+func TestPrivateHTTP2Response(t *testing.T) {
+	c := startStream(t)
+	c.client.sendHeaders(3, true, request("x-dev", "1", "x-private", "1")...)
+	dev := c.accept(c.dev, http2Preface).startFrames("")
+	dev.await(http2.FrameHeaders)
+	dev.sendHeaders(3, true, ":status", "200", "cache-control", "public, max-age=9", "etag", "a", "cdn-cache-control", "public")
+	c.client.expectFields(3, ":status", "200", "etag", "a", "cache-control", "private, max-age=9")
 }

@@ -33,6 +33,8 @@ type Router interface {
 	Route(req *http1.Request) Decision
 	// Default returns the destination for traffic that is not HTTP.
 	Default() Destination
+	// IsApplication reports whether a destination is the port's own server. It must not block.
+	IsApplication(to Destination) bool
 	// Dial connects to a destination, which may take as long as that is stalled. The connection
 	// outlasts ctx, and must support deadlines. If it has a method
 	// Stale() bool, it gets no further requests once that returns true.
@@ -54,12 +56,14 @@ const (
 	PassedLong Event = "passed_long"
 	// PassedSlow is the same for a head that is still incomplete after [HeadTimeout].
 	PassedSlow Event = "passed_slow"
-	// BadRequest reports a request refused for its framing.
+	// PassedUnparsed reports a connection whose rest is spliced to the default destination, because it is
+	// not certain where a message ends.
+	PassedUnparsed Event = "passed_unparsed"
+	// BadRequest reports a diverted request that is refused for the framing of its body.
 	BadRequest Event = "bad_request"
 	// BadGateway reports a request that its destination did not answer.
 	BadGateway Event = "bad_gateway"
-	// Overloaded reports an HTTP/2 request refused to keep streams free for other destinations, or a connection
-	// that is closed at [MemoryExhausted].
+	// Overloaded reports a diverted HTTP/2 request that is refused to bound the memory of its connection.
 	Overloaded Event = "overloaded"
 )
 
@@ -68,7 +72,7 @@ const (
 type Options struct {
 	// OnPanic, if set, is called when a panic has ended the connection.
 	OnPanic func()
-	// Memory, if set, is called for most HTTP/2 frames. It must be safe for concurrent use.
+	// Memory, if set, is called for HTTP/2 requests and diverted frames. It must be safe for concurrent use.
 	Memory func() MemoryLevel
 	// Shed, if set, reports whether a caller should be asked to reconnect, as for Drain, because a new
 	// connection would go around the router. It is called for each request.
@@ -116,8 +120,7 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 	case protocolHTTP1:
 		s.serveHTTP1(ctx, early)
 	case protocolHTTP2:
-		early.close()
-		s.serveHTTP2(ctx, tunnel.WithPrefix(caller, s.in.Buffered()), nil)
+		s.serveHTTP2(ctx, early, false)
 	case protocolOther:
 		s.passThrough(ctx, early)
 	case protocolNone:

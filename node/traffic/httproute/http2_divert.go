@@ -1,0 +1,400 @@
+package httproute
+
+import (
+	"bytes"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+
+	"trivet/internal/http/http1"
+	"trivet/internal/runtime/panics"
+)
+
+// Limits of the diverted streams of one caller's connection. A request beyond them gets status 503.
+const (
+	maxDivertedStreams = 4096
+	// maxQueued bounds the bytes that wait in these streams. Flow control cannot, because the caller's
+	// streams have the windows that the application has chosen.
+	maxQueued = 64 << 20
+	// queuedOverhead is about the bytes that a queued frame takes besides its payload.
+	queuedOverhead = 64
+)
+
+// crowdedTimeout is how long diverted streams may hold half of the streams that the application allows. The
+// caller is then asked to reconnect, so that a breakpoint leaves streams for its other requests.
+const crowdedTimeout = time.Second
+
+const grpcUnavailable = "14"
+
+// diversions is the state of an http2Conn's streams that do not go to the application.
+type diversions struct {
+	streams map[uint32]*stream
+	// busy holds the streams that have frames queued, the oldest first.
+	busy  []*stream
+	links map[Destination]*link
+	// lastDiverted is the newest such stream, or 0.
+	lastDiverted uint32
+	queued       int
+	// explainsPing is set if the caller has got a diverted response since its last ping.
+	explainsPing bool
+	crowded      *time.Timer
+
+	request http1.Request
+	text    []byte // of request
+}
+
+func (d *diversions) isMixed() bool { return d.lastDiverted != 0 }
+
+// A stream is a diverted stream.
+type stream struct {
+	id uint32
+	// link is nil once the destination is done with the stream. started is set once it has heard of it.
+	link              *link
+	started           bool
+	request, response flow
+	isBusy            bool
+	isHEAD, isGRPC    bool
+	// answered is set once a final response is queued.
+	answered bool
+}
+
+// A flow is one direction of a diverted stream.
+type flow struct {
+	queue []queuedFrame
+	// credit is what the receiver's window has grown by since the stream began. It can be negative.
+	credit int
+	// ended is set once the last frame is queued.
+	ended bool
+}
+
+type queuedFrame struct {
+	kind    http2.FrameType
+	flags   http2.Flags
+	payload []byte
+}
+
+func (f *flow) isDone() bool { return f.ended && len(f.queue) == 0 }
+
+// route decides about the request that f opens.
+func (c *http2Conn) route(f *frame) Decision {
+	if n := len(f.fields); n > http1.MaxFields || fieldListSize(f.fields)-n*fieldOverhead > http1.MaxHead {
+		c.router.Observe(PassedLong)
+		return Decision{To: c.router.Default()}
+	}
+	const keptText = 4 << 10
+	req, text := &c.request, c.text[:0]
+	store := func(s string) []byte {
+		text = append(text, s...)
+		return text[len(text)-len(s):]
+	}
+	var cookies []string
+	for _, field := range f.fields {
+		switch field.Name {
+		case ":method":
+			req.Method = store(field.Value)
+		case ":path":
+			req.Target = store(field.Value)
+		case ":authority":
+			req.Fields = append(req.Fields, http1.Field{Name: store("host"), Value: store(field.Value)})
+		case ":scheme", ":protocol":
+		case "cookie": // a client may split it (RFC 9113, section 8.2.3)
+			cookies = append(cookies, field.Value)
+		default:
+			req.Fields = append(req.Fields, http1.Field{Name: store(field.Name), Value: store(field.Value)})
+		}
+	}
+	if cookies != nil {
+		req.Fields = append(req.Fields, http1.Field{Name: store("cookie"), Value: store(strings.Join(cookies, "; "))})
+	}
+	if cap(text) <= keptText {
+		c.text = text
+	}
+	defer req.Reset()
+	return c.router.Route(req)
+}
+
+// fieldOverhead is the bytes that the size of a field list counts for each field (RFC 9113, section 6.5.2).
+const fieldOverhead = 32
+
+func fieldListSize(fields []hpack.HeaderField) (size int) {
+	for _, field := range fields {
+		size += int(field.Size())
+	}
+	return size
+}
+
+// divertLocked starts the stream that f opens.
+func (c *http2Conn) divertLocked(f *frame, d Decision) {
+	if c.streams == nil {
+		c.streams, c.links = map[uint32]*stream{}, map[Destination]*link{}
+	}
+	c.lastDiverted = f.stream
+	c.caller.in.maxSize.Store(maxFrameSize) // the application can judge a frame's size without ending the routing
+	c.greetLocked()
+	if !d.Diverted && c.router.IsApplication(d.To) {
+		c.askToReconnectLocked() // a new connection would be the application's own
+	}
+	if len(c.streams) >= 2*maxDivertedStreams { // the caller does not even read the refusals
+		c.caller.sendReset(f.stream, http2.ErrCodeRefusedStream)
+		return
+	}
+	mediaType, _, _ := strings.Cut(f.field("content-type"), "+")
+	s := &stream{id: f.stream, isHEAD: f.field(":method") == http.MethodHead, isGRPC: mediaType == "application/grpc"}
+	s.request.ended = f.endsStream()
+	c.streams[s.id] = s
+	if len(c.streams) > maxDivertedStreams || c.memoryLevel() == MemoryExhausted {
+		c.refuseLocked(s)
+		return
+	}
+	s.link = c.linkLocked(d)
+	s.link.streams++
+	c.queueLocked(s, &s.request, f.kind, f.flags, encodeFields(nil, f.fields))
+	if !s.request.ended {
+		c.caller.sendCredit(s.id, defaultWindow-c.app.streamWindow) // the application may start its streams with none
+	}
+	c.limitQueuedLocked(s)
+	c.watchCrowdingLocked()
+}
+
+// watchCrowdingLocked must be called when the number of streams has changed.
+func (c *http2Conn) watchCrowdingLocked() {
+	switch isCrowded := len(c.streams) > c.app.maxStreams/2; {
+	case isCrowded && c.crowded == nil:
+		c.crowded = time.AfterFunc(crowdedTimeout, c.relieveCrowding)
+	case !isCrowded && c.crowded != nil:
+		c.crowded.Stop()
+		c.crowded = nil
+	}
+}
+
+func (c *http2Conn) relieveCrowding() {
+	defer panics.Recover(c.fail)
+	c.update(func() {
+		if c.crowded != nil {
+			c.askToReconnectLocked()
+		}
+	})
+}
+
+// divertedFromCallerLocked handles a frame of a stream that is diverted or closed.
+func (c *http2Conn) divertedFromCallerLocked(f *frame) {
+	if f.kind == http2.FrameData {
+		// The connection's window is the application's, and a breakpoint must not use it up.
+		c.caller.sendCredit(0, f.flowSize())
+	}
+	s := c.streams[f.stream]
+	switch {
+	case s == nil:
+	case f.kind == http2.FrameRSTStream:
+		c.removeLocked(s, http2.ErrCode(f.number()))
+	case f.kind == http2.FrameWindowUpdate:
+		s.response.credit += int(f.number())
+	case s.request.ended:
+	case s.link == nil:
+		s.request.ended = f.endsStream()
+	case f.kind == http2.FrameHeaders:
+		c.queueLocked(s, &s.request, f.kind, f.flags, encodeFields(nil, f.fields))
+		c.limitQueuedLocked(s)
+	case f.kind == http2.FrameData:
+		c.caller.sendCredit(s.id, f.flowSize()-len(f.payload))
+		c.queueLocked(s, &s.request, f.kind, f.flags, bytes.Clone(f.payload))
+		c.limitQueuedLocked(s)
+	}
+}
+
+// queueLocked adds a frame to a flow of s, and keeps payload.
+func (c *http2Conn) queueLocked(s *stream, to *flow, kind http2.FrameType, flags http2.Flags, payload []byte) {
+	flags &= http2.FlagDataEndStream
+	to.queue = append(to.queue, queuedFrame{kind, flags, payload})
+	to.ended = to.ended || flags != 0 || kind == http2.FrameRSTStream
+	c.queued += len(payload) + queuedOverhead
+	if !s.isBusy {
+		s.isBusy, c.busy = true, append(c.busy, s)
+	}
+}
+
+func (c *http2Conn) discardLocked(f *flow) {
+	for _, q := range f.queue {
+		c.queued -= len(q.payload) + queuedOverhead
+	}
+	f.queue = nil
+}
+
+// limitQueuedLocked ends s, which has just queued a frame, if that was one too many.
+func (c *http2Conn) limitQueuedLocked(s *stream) {
+	if c.queued > maxQueued || (c.queued > maxUnsent && c.memoryLevel() == MemoryExhausted) {
+		c.refuseLocked(s)
+	}
+}
+
+func (c *http2Conn) refuseLocked(s *stream) {
+	c.router.Observe(Overloaded)
+	c.failLocked(s, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
+}
+
+// failLocked ends s in the router's own name. gRPC maps the statuses 502 and 503 to Unavailable.
+func (c *http2Conn) failLocked(s *stream, status int, text string) {
+	c.detachLocked(s, http2.ErrCodeCancel)
+	text = "trivet: " + text
+	respond := func(flags http2.Flags, fields ...hpack.HeaderField) {
+		c.queueLocked(s, &s.response, http2.FrameHeaders, flags, encodeFields(nil, fields))
+	}
+	switch {
+	case s.response.ended:
+	case !s.answered:
+		respond(0, hpack.HeaderField{Name: ":status", Value: strconv.Itoa(status)},
+			hpack.HeaderField{Name: "cache-control", Value: "no-store"}, hpack.HeaderField{Name: "content-type", Value: "text/plain"})
+		body := []byte(text + "\n")
+		if s.isHEAD {
+			body = nil
+		}
+		c.queueLocked(s, &s.response, http2.FrameData, http2.FlagDataEndStream, body)
+	case s.isGRPC:
+		respond(http2.FlagHeadersEndStream,
+			hpack.HeaderField{Name: "grpc-status", Value: grpcUnavailable}, hpack.HeaderField{Name: "grpc-message", Value: text})
+	default:
+		c.resetLocked(s, http2.ErrCodeInternal)
+	}
+	c.removeIfDoneLocked(s)
+}
+
+// resetLocked resets s after the response so far. The destination must be done with it.
+func (c *http2Conn) resetLocked(s *stream, code http2.ErrCode) {
+	c.queueLocked(s, &s.response, http2.FrameRSTStream, 0, encodeNumber(uint32(code)))
+	s.request.ended = true
+}
+
+// detachLocked ends the destination's part in s, with the given code if it has the stream open.
+func (c *http2Conn) detachLocked(s *stream, code http2.ErrCode) {
+	l := s.link
+	if l == nil {
+		return
+	}
+	if s.started && (!s.request.isDone() || !s.response.ended) {
+		l.sendReset(s.id, code)
+	}
+	c.releaseLocked(s)
+}
+
+// releaseLocked takes s from its link.
+func (c *http2Conn) releaseLocked(s *stream) {
+	l := s.link
+	c.discardLocked(&s.request)
+	s.link = nil
+	l.streams--
+	if s.started {
+		l.started--
+	}
+	l.idleSince = time.Now()
+	if l.streams == 0 && c.links[l.to] != l {
+		l.close()
+	}
+}
+
+func (c *http2Conn) removeLocked(s *stream, code http2.ErrCode) {
+	c.detachLocked(s, code)
+	c.discardLocked(&s.response)
+	delete(c.streams, s.id)
+	c.watchCrowdingLocked()
+}
+
+func (c *http2Conn) removeIfDoneLocked(s *stream) {
+	switch {
+	case !s.response.isDone() || c.streams[s.id] == nil:
+	case s.request.isDone():
+		c.removeLocked(s, http2.ErrCodeNo)
+	case s.link == nil:
+		c.caller.sendReset(s.id, http2.ErrCodeNo) // nobody wants the rest of the request
+		c.removeLocked(s, http2.ErrCodeNo)
+	}
+}
+
+// endDiversionsLocked resets all diverted streams, and closes their links.
+func (c *http2Conn) endDiversionsLocked() {
+	for _, s := range c.streams {
+		c.caller.sendReset(s.id, http2.ErrCodeInternal)
+		c.removeLocked(s, http2.ErrCodeCancel)
+	}
+	for _, l := range c.links {
+		c.retireLocked(l)
+	}
+}
+
+// pumpLocked sends the queued frames that their receivers have room for.
+func (c *http2Conn) pumpLocked() {
+	for again := len(c.busy) > 0; again; {
+		open := len(c.streams)
+		for _, s := range c.busy {
+			c.pumpRequestLocked(s)
+		}
+		c.busy = slices.DeleteFunc(c.busy, c.pumpResponseLocked)
+		again = len(c.streams) < open // a stream may have waited for the end of another
+	}
+}
+
+func (c *http2Conn) pumpRequestLocked(s *stream) {
+	l := s.link
+	if l == nil || l.isFull() {
+		return
+	}
+	if !s.started {
+		// Streams must start in the order of their IDs. They do, because c.busy has that order for
+		// them, and nothing in a round of pumpLocked lets one pass where an earlier one has stopped.
+		if !l.hasSettings || l.started >= l.maxStreams {
+			return
+		}
+		s.started = true
+		l.started++
+	}
+	if n := c.sendQueuedLocked(l.http2Peer, s.id, &s.request, math.MaxInt32); !s.request.ended {
+		c.caller.sendCredit(s.id, n)
+	}
+}
+
+// pumpResponseLocked reports whether s has nothing left to send.
+func (c *http2Conn) pumpResponseLocked(s *stream) (isIdle bool) {
+	limit := math.MaxInt32
+	if c.appWaits {
+		limit = 0
+	}
+	before := c.caller.unsent()
+	n := c.sendQueuedLocked(c.caller, s.id, &s.response, limit)
+	c.debt += n
+	c.explainsPing = c.explainsPing || c.caller.unsent() > before
+	if s.link != nil && !s.response.ended {
+		s.link.sendCredit(s.id, n)
+	}
+	c.removeIfDoneLocked(s)
+	s.isBusy = len(s.request.queue)+len(s.response.queue) > 0
+	return !s.isBusy
+}
+
+// sendQueuedLocked sends frames of f, none with more than limit bytes of data, and returns the bytes of data.
+func (c *http2Conn) sendQueuedLocked(to *http2Peer, id uint32, f *flow, limit int) (sent int) {
+	for len(f.queue) > 0 && !to.isFull() {
+		q := &f.queue[0]
+		n := len(q.payload)
+		switch q.kind {
+		case http2.FrameData:
+			n = to.sendData(q.flags, id, q.payload, min(limit, to.streamWindow+f.credit))
+			sent, f.credit = sent+n, f.credit-n
+		case http2.FrameHeaders:
+			to.sendBlock(q.kind, q.flags, id, q.payload)
+		default:
+			to.send(q.kind, 0, id, q.payload)
+		}
+		q.payload, c.queued = q.payload[n:], c.queued-n
+		if len(q.payload) == 0 {
+			q.payload, f.queue, c.queued = nil, f.queue[1:], c.queued-queuedOverhead
+		} else if n == 0 {
+			break
+		}
+	}
+	return sent
+}
