@@ -17,7 +17,7 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// A Catch selects the exchanges with the application that satisfy all of its conditions.
+// A Catch selects the exchanges of a workload that satisfy all of its conditions.
 // The nodes decide, so no other exchange leaves them. The zero value selects failed requests.
 type Catch struct {
 	// Statuses lists the accepted statuses: codes such as "503", classes such as "5xx", gRPC

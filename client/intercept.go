@@ -55,8 +55,9 @@ type Intercept struct {
 	pods     podTracker
 	nodeErr  *errs.Error // why a node is not connected, if any
 	ports    map[portKey]*localPort
-	leaseEnd time.Time // zero without a lease
-	passedAt time.Time // of the last report of a request on an older connection
+	leaseEnd time.Time        // zero without a lease
+	passedAt time.Time        // of the last report of a request on an older connection
+	losses   map[string]*loss // by reason
 	warnings errs.Repeats
 	err      error // why it ended; nil if by Close
 }

@@ -39,16 +39,14 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 		return
 	}
 	cause := cmp.Or(missedCauses[m.GetReason()], m.GetReason())
-	// A catch takes no traffic, so each cause is worth one warning and the counts do not matter.
-	if it.spec.Catch != nil && m.GetCount() > 0 {
-		w := Event{Message: "a node did not check some requests while " + cause}
-		if m.GetReason() == "copy_dropped" {
-			w.Message = "some matching requests were not caught, " +
-				"because the node had no memory to spare or this client was unreachable or too slow"
-		}
-		f.s.mu.Lock()
-		defer f.s.mu.Unlock()
-		it.warnLocked(w)
+	// A wiretap's copies may also be connections, so they are reported as below.
+	_, isLoss := lossTexts[m.GetReason()]
+	if isLoss && (it.spec.Catch != nil || m.GetReason() != "copy_dropped") {
+		it.addLoss(m.GetReason(), m.GetCount())
+		return
+	}
+	if it.spec.Catch != nil { // it has no other use for EventFallback
+		f.s.reportWarning(&carrierv1.Warning{Intercept: m.GetIntercept(), Message: "some requests may have been missed while " + cause})
 		return
 	}
 	unit := "connection"
@@ -68,8 +66,6 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 	}
 	action := "sent " + subject + " to the application"
 	switch {
-	case it.spec.Catch != nil:
-		action = "did not check " + subject
 	case it.spec.Wiretap:
 		action = "dropped the copy of " + subject
 	case m.GetDropped():
@@ -82,14 +78,10 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 // warnPassed reports a request that went to the application on an older connection. It warns again
 // after a pause, because the repetition that it asks for may use another such connection.
 func (it *Intercept) warnPassed() {
-	request := "a matching request"
-	if it.spec.Catch != nil {
-		request = "a request" // the node has not seen its outcome
-	}
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	if time.Since(it.passedAt) > passedQuiet {
-		err := errs.New(codes.Unavailable, ReasonFallback, "%s was missed, because its connection was already open at the start", request).
+		err := errs.New(codes.Unavailable, ReasonFallback, "a matching request was missed, because its connection was already open at the start").
 			WithHint("the pod has answered it; if you need it, send it again").
 			WithSubject(time.Now().String()) // so that errs.Repeats does not take it for the last one
 		it.emit(Event{Kind: EventWarning, Message: err.Message, Hint: err.Hint, Err: err})

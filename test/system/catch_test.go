@@ -72,6 +72,15 @@ func TestCatchAndReplay(t *testing.T) {
 		return i
 	}
 	colleague := intercept("ann", broken)
+	// A catch sees the requests that a colleague takes.
+	taken := catch(port + " --status 501 -o json")
+	wait.For(t, waitTimeout, "the colleague gets a request", func() error {
+		if _, err := callHTTP("ann"); err == nil {
+			return io.EOF
+		}
+		return nil
+	})
+	taken.wantExit(t, 0, `"status": 501`)
 	first, second := catch(port+" --status 5xx --via relay --route /order"), catch(port+" --count 2 --method post -o jsonl")
 	want("list", true, "catch: status failed, method=POST")
 	// A colleague sees who takes what.
@@ -79,12 +88,6 @@ func TestCatchAndReplay(t *testing.T) {
 		fmt.Sprintf("(port %d: x-dev=ann)", pooledHTTPPort)) {
 		t.Errorf("list = %+v, want the intercept of ann", r)
 	}
-	wait.For(t, waitTimeout, "the colleague gets a request", func() error {
-		if _, err := callHTTP("ann"); err == nil {
-			return io.EOF
-		}
-		return nil
-	})
 	killRelay(t, c)
 	fail("fail", "500")
 	first.wantExit(t, 0, `(?s)POST /order: 500 after .*X-Dev: fail.*itemitem.*out of stock.*trivet run \S+ -- COMMAND\n  trivet replay \S+`)
@@ -92,8 +95,8 @@ func TestCatchAndReplay(t *testing.T) {
 	fail("crash", "502")
 	second.wantExit(t, 0, `"state":"complete","status":500.*\n.*"state":"dropped"`)
 	colleague.Interrupt(t)
-	if list := want("replay --list", true, "dropped"); strings.Count(list, "/order") != 3 {
-		t.Errorf("want only the three failures of the application:\n%s", list)
+	if list := want("replay --list", true, "dropped"); strings.Count(list, "/order") != 4 {
+		t.Errorf("want only the four failures:\n%s", list)
 	}
 
 	fixed := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

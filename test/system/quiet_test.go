@@ -25,9 +25,7 @@ func TestRepeatOnQuietConnection(t *testing.T) {
 	localPort, _ := serveName(t, harness.Local)
 	ports := fmt.Sprintf(" -p %d:%d", localPort, pooledHTTPPort)
 	for name, args := range map[string]string{
-		"catch":          "catch --count 0" + ports,
-		"filtered catch": "catch --count 0 --route /order" + ports,
-		"intercept":      "intercept -H x-dev=fail" + ports,
+		"intercept": "intercept -H x-dev=fail" + ports,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

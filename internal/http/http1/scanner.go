@@ -1,6 +1,9 @@
 package http1
 
-import "bytes"
+import (
+	"bytes"
+	"math"
+)
 
 // A Token is a point in a message at which [Scanner.Scan] stops.
 type Token int
@@ -98,6 +101,17 @@ func (s *Scanner) IsIdle() bool { return s.state == inStartLine && len(s.partial
 
 // EndsAtClose reports whether the end of the connection completes the current message.
 func (s *Scanner) EndsAtClose() bool { return s.state == inUnlimitedBody }
+
+// Remaining returns the number of bytes that [Scanner.Skip] can consume at most.
+func (s *Scanner) Remaining() int64 {
+	switch s.state {
+	case inUnlimitedBody:
+		return math.MaxInt64
+	case inBody, inChunk:
+		return s.remaining
+	}
+	return 0
+}
 
 // Unfinished returns the start of a line whose end has not been scanned.
 func (s *Scanner) Unfinished() []byte { return s.partial }
@@ -226,6 +240,10 @@ func (s *Scanner) scanField(line []byte) Token {
 	name, value := line[:i], trimSpace(line[i+1:])
 	if s.OnField != nil && s.Initials.has(line[0]) {
 		s.OnField(Field{name, value})
+	}
+	// RFC 2616 had this name for the absence of a coding.
+	if equalFold(value, "identity") && equalFold(name, "transfer-encoding") {
+		return NeedMore
 	}
 	if s.framing.add(&Field{name, value}) != nil {
 		return Invalid

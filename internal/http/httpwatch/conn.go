@@ -30,11 +30,30 @@ type Exchange struct {
 	// GRPCStatus is the value of the grpc-status field, if any.
 	GRPCStatus string
 	// Complete is set if the response reached its end.
-	Complete   bool
+	Complete bool
+	// Cut says why a response is not complete.
+	Cut        Cut
 	Start, End time.Time
+	// ID is from the Recorder.
+	ID uint64
 
-	id uint64 // from the Recorder
+	// offersH2C is set if the request has "Upgrade: h2c".
+	offersH2C bool
+	// An HTTP/2 stream is open while uploading is set, or recorded is not.
+	uploading, recorded bool
 }
+
+// A Cut is what has ended an exchange early.
+type Cut uint8
+
+// Cuts.
+const (
+	// CutByServer is also the Cut of a connection that a [Conn] only knows to be closed.
+	CutByServer Cut = iota
+	CutByCaller
+	// CutUnseen means that the exchange may have gone on, but could not be followed.
+	CutUnseen
+)
 
 func (e *Exchange) setMethod(method []byte) {
 	e.Method = append(e.Method[:0], method[:min(len(method), maxText)]...)
@@ -67,6 +86,8 @@ const (
 type Conn struct {
 	handler  Handler
 	recorder Recorder
+	// mirror is nil unless the Conn belongs to one.
+	mirror *Mirror
 
 	mu         sync.Mutex // guards the remaining fields
 	protocol   protocol
@@ -91,13 +112,38 @@ type Conn struct {
 
 // New returns a Conn that reports to h.
 func New(h Handler) *Conn {
-	return &Conn{handler: h, recorder: noRecorder{}, responses: http1.Scanner{Responses: true}}
+	c := &Conn{handler: h, recorder: noRecorder{}}
+	c.resetScanners()
+	return c
+}
+
+var upgradeInitials = http1.InitialsOf("upgrade")
+
+func (c *Conn) resetScanners() {
+	c.requests, c.responses = http1.Scanner{OnField: c.noteField, Initials: upgradeInitials}, http1.Scanner{Responses: true}
+}
+
+func (c *Conn) noteField(f http1.Field) {
+	if f.Is("upgrade") && len(c.pending) > 0 {
+		c.pending[len(c.pending)-1].offersH2C = string(f.Value) == "h2c"
+	}
+}
+
+func (c *Conn) now() time.Time {
+	if c.mirror != nil {
+		return c.mirror.now
+	}
+	return time.Now()
 }
 
 // Input follows bytes from the client, before the server can have responded to them.
 func (c *Conn) Input(p []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.input(p)
+}
+
+func (c *Conn) input(p []byte) {
 	if c.protocol == undecided {
 		p = c.matchPreface(p)
 	}
@@ -112,6 +158,10 @@ func (c *Conn) Input(p []byte) {
 func (c *Conn) Output(p []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.output(p)
+}
+
+func (c *Conn) output(p []byte) {
 	if c.protocol == version1 {
 		p = c.scanResponses(p)
 	}
@@ -133,7 +183,7 @@ func (c *Conn) Close(clean bool) (followed bool) {
 	if !c.classified && c.protocol == version1 {
 		c.recorder.Skip(skipOther)
 	}
-	c.stop()
+	c.stop(CutByServer)
 	return followed
 }
 
@@ -191,7 +241,7 @@ func (c *Conn) matchPreface(p []byte) []byte {
 
 func (c *Conn) scanRequests(p []byte) {
 	if c.isIdle() {
-		c.replayable, c.replay = !c.closing, c.replay[:0]
+		c.replayable, c.replay = !c.closing && c.mirror == nil, c.replay[:0]
 	}
 	for rest := p; len(rest) > 0; {
 		var token http1.Token
@@ -202,8 +252,7 @@ func (c *Conn) scanRequests(p []byte) {
 		case token == http1.Start:
 			c.startRequest()
 		case token == http1.End:
-			c.closing = c.closing || c.requests.Closes()
-			c.recorder.EndRequest(c.requestID)
+			c.endRequest()
 		}
 	}
 	c.replayable = c.replayable && len(c.replay)+len(p) <= maxReplay
@@ -215,14 +264,17 @@ func (c *Conn) scanRequests(p []byte) {
 func (c *Conn) startRequest() {
 	c.classify(true)
 	n := len(c.pending)
+	if c.mirror != nil {
+		c.mirror.noteRequest(n > 0)
+	}
 	if n == cap(c.pending) {
 		c.pending = append(c.pending, Exchange{})
 	}
 	c.pending = c.pending[:n+1]
 	e := &c.pending[n]
-	*e = Exchange{Method: e.Method, Path: e.Path, Start: time.Now()} // reuse the buffers
-	e.id = c.recorder.BeginRequest(e.Start, c.requests.Line)
-	c.requestID = e.id
+	*e = Exchange{Method: e.Method, Path: e.Path, Start: c.now()} // reuse the buffers
+	e.ID = c.recorder.BeginRequest(e.Start, c.requests.Line)
+	c.requestID = e.ID
 	e.setMethod(c.requests.Method)
 	e.setTarget(c.requests.Target)
 	switch string(e.Method) {
@@ -231,6 +283,12 @@ func (c *Conn) startRequest() {
 	default:
 		c.replayable = false
 	}
+}
+
+func (c *Conn) endRequest() {
+	c.closing = c.closing || c.requests.Closes()
+	c.recorder.EndRequest(c.requestID)
+	c.requestID = 0
 }
 
 // scanResponses returns the bytes that follow a change of protocol.
@@ -253,18 +311,36 @@ func (c *Conn) scanResponses(p []byte) []byte {
 }
 
 func (c *Conn) startResponse(e *Exchange) {
-	e.Status, c.responseID = c.responses.Status, e.id
-	c.recorder.BeginResponse(e.id, c.responses.Line)
-	connected := string(e.Method) == http.MethodConnect && e.Status/100 == 2
-	c.switching = connected || e.Status == http.StatusSwitchingProtocols
+	status := c.responses.Status
+	connected := string(e.Method) == http.MethodConnect && status/100 == 2
+	c.switching = connected || status == http.StatusSwitchingProtocols
 	if c.switching || string(e.Method) == http.MethodHead {
 		c.responses.OmitBody()
 	}
+	// After an upgrade to HTTP/2, the real response follows on the first stream.
+	if status != http.StatusSwitchingProtocols || !e.offersH2C {
+		e.Status, c.responseID = status, e.ID
+		c.beginResponse(e, c.responses.Line)
+	}
+}
+
+func (c *Conn) beginResponse(e *Exchange, line []byte) {
+	if c.mirror != nil {
+		c.mirror.observer.SetStatus(e.ID, e.Status)
+	}
+	c.recorder.BeginResponse(e.ID, line)
 }
 
 func (c *Conn) endResponse(e *Exchange) {
-	e.Complete, c.responseID = true, 0
-	c.record(e)
+	if e.Status == 0 {
+		c.ensureStreams().adopt(*e)
+	} else {
+		e.Complete, c.responseID = true, 0
+		c.record(e)
+	}
+	if c.mirror != nil {
+		c.mirror.noteAnswer(c.mirror.now.Sub(e.Start))
+	}
 	c.answered++
 	c.lastEnd, c.closing = e.End, c.closing || c.responses.Closes()
 	if len(c.pending) == 1 {
@@ -285,22 +361,31 @@ func (c *Conn) classify(isHTTP bool) {
 }
 
 func (c *Conn) record(e *Exchange) {
-	total := time.Since(e.Start) // reads one clock instead of two
+	var total time.Duration
+	if c.mirror != nil {
+		total = max(c.mirror.now.Sub(e.Start), 0) // the clock may have been set back
+	} else {
+		total = time.Since(e.Start) // reads one clock instead of two
+	}
 	e.End = e.Start.Add(total)
-	c.recorder.End(e.id, total, e.Complete)
+	c.recorder.End(e.ID, total, e.Complete)
 	c.handler.Record(e)
 }
 
 // stop records the exchanges in progress and ignores the rest of the connection.
-func (c *Conn) stop() {
+func (c *Conn) stop(cut Cut) {
 	c.classify(false)
 	for i := range c.pending {
+		c.pending[i].Cut = cut
 		c.record(&c.pending[i])
 	}
+	c.abortRequest(c.requestID)
 	if c.h2 != nil {
 		for id := range c.h2.open {
-			c.h2.end(id, false)
+			c.h2.reset(id, cut)
 		}
 	}
 	c.protocol, c.pending, c.replay, c.h2 = opaque, nil, nil, nil
+	c.requestID, c.responseID = 0, 0
+	c.resetScanners() // which frees their lines
 }

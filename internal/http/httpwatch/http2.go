@@ -1,11 +1,12 @@
 package httpwatch
 
 import (
+	"bytes"
 	"encoding/binary"
+	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
-	"time"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
@@ -20,6 +21,9 @@ const (
 	streamIDSize     = 4
 	initialTableSize = 4096
 )
+
+// maxStreams is the number of open streams per connection. A gRPC server sets no limit.
+const maxStreams = 8192
 
 // streams holds the exchanges in progress on an HTTP/2 connection.
 type streams struct {
@@ -42,11 +46,25 @@ func (c *Conn) ensureStreams() *streams {
 	return c.h2
 }
 
-func (s *streams) end(id uint32, complete bool) {
-	if e := s.open[id]; e != nil {
-		delete(s.open, id)
-		e.Complete = complete
+// upgradedStream is the stream of a request that has upgraded its connection (RFC 7540, section 3.2).
+const upgradedStream = 1
+
+// adopt continues an exchange that began in HTTP/1.
+func (s *streams) adopt(e Exchange) { s.lastID, s.open[upgradedStream] = upgradedStream, &e }
+
+// reset ends both directions of a stream.
+func (s *streams) reset(id uint32, cut Cut) {
+	e := s.open[id]
+	if e == nil {
+		return
+	}
+	delete(s.open, id)
+	if !e.recorded {
+		e.Cut = cut
 		s.conn.record(e)
+	}
+	if e.uploading {
+		s.conn.abortRequest(e.ID)
 	}
 }
 
@@ -126,7 +144,7 @@ func (f *frameScanner) endFrame() bool {
 	case f.hasFields():
 		return f.decodeFields(payload)
 	case f.frame.Type == http2.FrameRSTStream:
-		f.streams.end(f.frame.StreamID, false)
+		f.streams.reset(f.frame.StreamID, cutBy(f.fromClient))
 	case f.frame.Type == http2.FrameData && f.frame.Flags.Has(http2.FlagDataEndStream):
 		f.endMessage()
 	}
@@ -150,7 +168,7 @@ func (f *frameScanner) decodeFields(payload []byte) bool {
 		}
 		f.startBlock()
 	}
-	if start > end || len(f.streams.open) > maxPending {
+	if start > end || len(f.streams.open) > maxStreams {
 		return false
 	}
 	if _, err := f.decoder.Write(payload[start:end]); err != nil {
@@ -169,8 +187,8 @@ func (f *frameScanner) decodeFields(payload []byte) bool {
 func (f *frameScanner) startBlock() {
 	s, id := f.streams, f.frame.StreamID
 	if f.fromClient && id > s.lastID {
-		now := time.Now()
-		s.lastID, s.open[id] = id, &Exchange{Start: now, id: s.conn.recorder.BeginRequest(now, nil)}
+		now := s.conn.now()
+		s.lastID, s.open[id] = id, &Exchange{Start: now, ID: s.conn.recorder.BeginRequest(now, nil), uploading: true}
 		f.part = http1.Header
 	} else if e := s.open[id]; e != nil && !f.fromClient && e.Status < http.StatusOK {
 		f.part = http1.Header
@@ -181,11 +199,34 @@ func (f *frameScanner) startBlock() {
 }
 
 func (f *frameScanner) endMessage() {
-	if !f.fromClient {
-		f.streams.end(f.frame.StreamID, true)
-	} else if e := f.streams.open[f.frame.StreamID]; e != nil {
-		f.streams.conn.recorder.EndRequest(e.id)
+	s := f.streams
+	e := s.open[f.frame.StreamID]
+	switch {
+	case e == nil:
+		return
+	case f.fromClient:
+		e.uploading = false
+		s.conn.recorder.EndRequest(e.ID)
+	case !e.recorded:
+		e.Complete, e.recorded = true, true
+		s.conn.record(e)
 	}
+	if e.recorded && !e.uploading {
+		delete(s.open, f.frame.StreamID)
+	}
+}
+
+// skipData passes over n bytes that were not seen, and reports whether that is possible: they must
+// lie within the data of one frame.
+func (f *frameScanner) skipData(n int) bool {
+	if len(f.buf) < frameHeaderSize || f.frame.Type != http2.FrameData || f.padding != 0 || n > f.remaining {
+		return false
+	}
+	if e := f.streams.open[f.frame.StreamID]; e != nil {
+		f.streams.conn.mirror.observer.MissBody(e.ID, !f.fromClient, n)
+	}
+	f.remaining -= n
+	return f.remaining > 0 || f.endFrame()
 }
 
 // recordData records the next bytes of a DATA frame's payload.
@@ -195,7 +236,7 @@ func (f *frameScanner) recordData(p []byte) {
 		f.padding, p, remaining = int(p[0]), p[1:], remaining-1
 	}
 	if e := f.streams.open[f.frame.StreamID]; e != nil && remaining > f.padding {
-		f.streams.conn.recorder.WriteBody(e.id, !f.fromClient, p[:min(len(p), remaining-f.padding)])
+		f.streams.conn.recorder.WriteBody(e.ID, !f.fromClient, p[:min(len(p), remaining-f.padding)])
 	}
 }
 
@@ -209,9 +250,14 @@ func (f *frameScanner) recordBlock() {
 		return // an interim response
 	}
 	if !f.fromClient && f.part == http1.Header {
-		c.recorder.BeginResponse(e.id, nil)
+		var line []byte
+		if e.offersH2C { // both heads of an exchange have the same form
+			line = fmt.Appendf(nil, "HTTP/1.1 %d %s", e.Status, http.StatusText(e.Status))
+			_, lines, _ = bytes.Cut(lines, []byte("\n"))
+		}
+		c.beginResponse(e, line)
 	}
-	c.write(e.id, !f.fromClient, f.part, lines)
+	c.write(e.ID, !f.fromClient, f.part, lines)
 }
 
 // appendText keeps a field on one line. NUL is as invalid as the line feed that it replaces.
@@ -221,7 +267,7 @@ func appendText(lines []byte, text, suffix string) []byte {
 
 func (f *frameScanner) setField(field hpack.HeaderField) {
 	// The limit matters because one byte can refer to a large table entry.
-	if f.exchange != nil && f.exchange.id != 0 && len(f.lines) <= http1.MaxHead {
+	if f.exchange != nil && f.exchange.ID != 0 && len(f.lines) <= http1.MaxHead {
 		f.lines = appendText(appendText(f.lines, field.Name, ": "), field.Value, "\n")
 	}
 	switch e, value := f.exchange, field.Value[:min(len(field.Value), maxText)]; {

@@ -48,8 +48,12 @@ func (c *Conn) SetRecorder(r Recorder) { c.recorder = r }
 func (c *Conn) scan(s *http1.Scanner, id uint64, p []byte) (http1.Token, []byte) {
 	part := s.Part()
 	token, rest := s.Scan(p)
-	if id != 0 {
-		c.write(id, s.Responses, part, p[:len(p)-len(rest)])
+	switch consumed := p[:len(p)-len(rest)]; {
+	case id == 0:
+	case part != http1.Framing:
+		c.write(id, s.Responses, part, consumed)
+	case c.mirror != nil && !s.Responses:
+		c.mirror.observer.WriteFraming(id, consumed)
 	}
 	return token, rest
 }
@@ -65,8 +69,18 @@ func (c *Conn) write(id uint64, response bool, part http1.Part, p []byte) {
 	}
 }
 
+// abortRequest says that the request id, unless that is 0, will not reach its end.
+func (c *Conn) abortRequest(id uint64) {
+	if c.mirror != nil && id != 0 {
+		c.mirror.observer.AbortRequest(id)
+	}
+}
+
 // abandon stops following a connection because of its contents.
 func (c *Conn) abandon() {
+	if c.mirror != nil {
+		c.mirror.noteAbandoned()
+	}
 	switch {
 	case c.switching && c.protocol == undecided: // the last exchange shows the new protocol
 	case c.classified:
@@ -76,5 +90,5 @@ func (c *Conn) abandon() {
 	default:
 		c.recorder.Skip(skipOther)
 	}
-	c.stop()
+	c.stop(CutUnseen)
 }

@@ -22,6 +22,8 @@ const (
 	// queueOffset locates idiag_rqueue, and inodeOffset idiag_inode.
 	queueOffset = 4 + idSize + 4
 	inodeOffset = 4 + idSize + 16
+	// segmentsOffset locates tcpi_data_segs_in, which tcpi_data_segs_out follows, in tcp_info.
+	segmentsOffset = 152
 )
 
 // transparentBit is the field transparent in the first byte of inet_diag_sockopt, on a little-endian machine.
@@ -62,8 +64,10 @@ func (i sockID) addresses(family byte) (local, remote netip.AddrPort) {
 // request is inet_diag_req_v2.
 type request struct {
 	family byte
-	states uint32
-	id     sockID
+	// extensions selects optional attributes.
+	extensions byte
+	states     uint32
+	id         sockID
 }
 
 // Len implements nl.NetlinkRequestData.
@@ -72,7 +76,7 @@ func (r request) Len() int { return 8 + idSize }
 // Serialize implements nl.NetlinkRequestData.
 func (r request) Serialize() []byte {
 	b := make([]byte, 8, 8+idSize)
-	b[0], b[1] = r.family, unix.IPPROTO_TCP
+	b[0], b[1], b[2] = r.family, unix.IPPROTO_TCP, r.extensions
 	binary.NativeEndian.PutUint32(b[4:], r.states)
 	return append(b, r.id[:]...)
 }
@@ -113,6 +117,10 @@ func parseSocket(b []byte) (Socket, error) {
 	for _, a := range attrs {
 		if a.Attr.Type == netlink.INET_DIAG_CGROUP_ID && len(a.Value) >= 8 {
 			s.Cgroup = binary.NativeEndian.Uint64(a.Value)
+		}
+		if a.Attr.Type == netlink.INET_DIAG_INFO && len(a.Value) >= segmentsOffset+8 {
+			s.SegmentsIn = binary.NativeEndian.Uint32(a.Value[segmentsOffset:])
+			s.SegmentsOut = binary.NativeEndian.Uint32(a.Value[segmentsOffset+4:])
 		}
 		if a.Attr.Type == netlink.INET_DIAG_SOCKOPT && len(a.Value) > 0 {
 			s.Transparent = a.Value[0]&transparentBit != 0

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
@@ -43,6 +44,8 @@ type Socket struct {
 	Cgroup uint64
 	// Transparent is the option IP_TRANSPARENT, which a connection inherits from its listener.
 	Transparent bool
+	// SegmentsIn and SegmentsOut are wrapping counts of the segments with data. Only Lookup sets them.
+	SegmentsIn, SegmentsOut uint32
 
 	family byte
 	id     sockID
@@ -68,6 +71,34 @@ func Listener(ns *netns.Handle, addr netip.AddrPort) (s Socket, err error) {
 		return Socket{}, fmt.Errorf("find listener for %v: %w", addr, err)
 	}
 	return s, nil
+}
+
+// Lookup returns the socket of one connection, without walking all others. A nil ns is the caller's
+// namespace, which needs no privileges.
+func Lookup(ns *netns.Handle, local, remote netip.AddrPort) (s Socket, err error) {
+	r := request{family: family(local.Addr()), extensions: 1 << (netlink.INET_DIAG_INFO - 1), id: idOf(local, remote)}
+	err = inside(ns, func() error {
+		replies, err := r.send(nl.SOCK_DIAG_BY_FAMILY, 0)
+		if err == nil && len(replies) > 0 {
+			s, err = parseSocket(replies[0])
+		}
+		return err
+	})
+	if err == nil && s.Remote.Port() != remote.Port() {
+		err = unix.ENOENT // the kernel has returned the listener
+	}
+	if err != nil {
+		return Socket{}, fmt.Errorf("find connection from %v: %w", remote, err)
+	}
+	return s, nil
+}
+
+// inside calls f in ns, or in the caller's namespace if that is nil.
+func inside(ns *netns.Handle, f func() error) error {
+	if ns == nil {
+		return f()
+	}
+	return ns.Do(f)
 }
 
 // Connections returns the connections to port whose peer may still expect a response.
@@ -127,11 +158,7 @@ func dump(ns *netns.Handle, states uint32, local, remote uint16) (out []Socket, 
 		}
 		return nil
 	}
-	if ns == nil {
-		err = list()
-	} else {
-		err = ns.Do(list)
-	}
+	err = inside(ns, list)
 	return out, err
 }
 

@@ -146,6 +146,7 @@ func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	if err != nil {
 		return err
 	}
+	defer w.warnOfLosses()
 	return w.watch(ctx, startCtx)
 }
 
@@ -221,6 +222,15 @@ func (w *watcher) watch(ctx, startCtx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// warnOfLosses gives the final numbers of what was missed.
+func (w *watcher) warnOfLosses() {
+	for _, it := range w.intercepts {
+		for _, err := range it.TakeLosses() {
+			w.Warn(err)
+		}
+	}
 }
 
 // checkStart explains why the catch has not begun by the end of ctx. It returns nil if the

@@ -37,7 +37,7 @@ func (d *driver) describe(ctx context.Context, p plan) map[string]*nodev1.Review
 			// The pod neither serves nor refuses it, so there is nothing to report.
 		case r.err != nil:
 			reviews[id] = describeFailure(asRefusal(r.err))
-		case d.overload == forward.KeepsPanicking:
+		case d.overload == forward.KeepsPanicking && !r.Wiretap:
 			reviews[id] = describeFailure(refusal{d.overload.Message, d.overload.Hint})
 		case r.Replace && d.pause.result != nil:
 			// A replacement is in effect only once the container is paused.
@@ -92,7 +92,9 @@ func (all exports) get(ctx context.Context, pod *workload.Pod, c workload.Contai
 // describeRoute returns the review of a route that is in effect.
 func (d *driver) describeRoute(ctx context.Context, r *routeState, exported exports) *nodev1.ReviewInterceptRequest {
 	review := &nodev1.ReviewInterceptRequest{State: nodev1.PodState_POD_STATE_INTERCEPTED}
-	if m := d.movers[r.Port]; m != nil {
+	if r.Wiretap {
+		review.Bypassing = d.describeUnread(r)
+	} else if m := d.movers[r.Port]; m != nil {
 		review.Bypassing = *m.bypassing.Load()
 	}
 	if cause := d.pod.Unreadable(r.Port); cause != "" && r.ReadsRequests() {
@@ -117,7 +119,7 @@ func (d *driver) describeRoute(ctx context.Context, r *routeState, exported expo
 func (d *driver) listNotes(r *routeState, container workload.Container) []string {
 	pod := d.cfg.Pod
 	notes := []string{fmt.Sprintf("confirmed by node %s (%s)", d.cfg.Node, d.pod.Backend.Name())}
-	if r.Port.Protocol == steal.TCP {
+	if r.Port.Protocol == steal.TCP && !r.Wiretap {
 		if err := d.pod.Backend.CheckSourceIP(netip.AddrPortFrom(pod.IP, r.Port.Number)); err != nil {
 			notes = append(notes, err.Error())
 			if cause, ok := errors.AsType[*sourceip.Error](err); ok && r.SharesPort() {

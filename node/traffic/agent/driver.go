@@ -68,11 +68,12 @@ type driver struct {
 	// seamless is set if the previous process was still stealing when it yielded.
 	seamless bool
 
-	routes map[string]*routeState // by intercept ID
-	ports  map[forward.Port]*portState
-	pause  pauseState
-	movers map[forward.Port]*mover
-	// reapply is signaled when a mover has a new status for the reviews, or a lease has returned.
+	routes   map[string]*routeState // by intercept ID
+	ports    map[forward.Port]*portState
+	pause    pauseState
+	movers   map[forward.Port]*mover
+	captures map[forward.Port]*capture
+	// reapply is signaled when a mover or a capture has a new status for the reviews, or a lease has returned.
 	reapply chan struct{}
 	// filtered says which ports had a filter under the last plan. lingering holds the time
 	// until which a port stays on the routing path after that.
@@ -97,6 +98,8 @@ type routeState struct {
 	existingNote string
 	// late is set until the owner knows that the intercept was active before this pod had it.
 	late bool
+	// resumed is set for a tap that has been in effect before, in this process or an earlier one.
+	resumed bool
 
 	// err says why the route is not in effect, and notPaused why its container runs
 	// although it is replaced. Each plan sets them anew.
@@ -117,6 +120,7 @@ func newDriver(cfg *Config, tunnels forward.TunnelOpener, phase phase) *driver {
 		cfg: cfg, tunnels: tunnels, backoff: retry.Backoff{Min: attachMin, Max: attachMax}, ports: map[forward.Port]*portState{},
 		movers: map[forward.Port]*mover{}, reapply: make(chan struct{}, 1), lingering: map[forward.Port]time.Time{},
 	}
+	d.captures = map[forward.Port]*capture{}
 	if phase == phaseStandby {
 		d.ownership = inherited
 	}
@@ -181,8 +185,11 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 func (d *driver) watchPorts() (count <-chan time.Time, overload, unreadable <-chan struct{}) {
 	// Only the owner of the ports reads their counters. The end of an overload is not signaled,
 	// so count also polls for it.
+	if d.ownership == owned {
+		unreadable = d.pod.UnreadableChanged()
+	}
 	if len(d.ports) > 0 && d.ownership == owned {
-		count, unreadable = tick.After(countInterval), d.pod.UnreadableChanged()
+		count = tick.After(countInterval)
 		if !d.overloaded {
 			overload = d.pod.OverloadSeen()
 		}
@@ -285,6 +292,10 @@ func (d *driver) steer(p plan) {
 			d.retryAfter(attachMax)
 		}
 	}
+	if refused := d.setCaptures(watchErr); len(refused) > 0 {
+		d.failRoutes(func(r *routeState) error { return refused[r.Intercept] })
+		d.setRoutes(kept)
+	}
 	d.requestPauses()
 	d.endMissing(p)
 	for _, r := range d.routes {
@@ -303,7 +314,7 @@ func (d *driver) trackRoutes(p plan) {
 		r := d.routes[id]
 		// A changed rule starts afresh, because it may select other existing connections.
 		if r == nil || !r.Rule.Equal(planned.Rule) {
-			r = &routeState{created: time.Now()}
+			r = &routeState{created: time.Now(), resumed: d.ownership != owned}
 		}
 		if planned.waiting && !r.waiting {
 			r.created = time.Now() // running pods get their head start for each approval
@@ -323,15 +334,17 @@ func (d *driver) usableRoutes() []*routeState {
 	return slices.DeleteFunc(slices.Collect(maps.Values(d.routes)), func(r *routeState) bool { return r.err != nil })
 }
 
-// portRoutes returns the usable routes that have a port.
+// portRoutes returns the usable routes that take traffic from a port.
 func (d *driver) portRoutes() []*routeState {
-	return slices.DeleteFunc(d.usableRoutes(), func(r *routeState) bool { return !r.hasPort() })
+	return slices.DeleteFunc(d.usableRoutes(), func(r *routeState) bool { return !r.hasPort() || r.Wiretap })
 }
 
 // failRoutes fails the routes for which cause returns an error.
 func (d *driver) failRoutes(cause func(*routeState) error) {
 	for _, r := range d.usableRoutes() {
 		switch err := cause(r); {
+		case err != nil && r.Wiretap:
+			r.err = fmt.Errorf("cannot copy the traffic of port %v: %w", r.Port, err)
 		case err != nil && r.hasPort():
 			r.err = fmt.Errorf("cannot intercept port %v: %w", r.Port, err)
 		case err != nil:
@@ -347,7 +360,7 @@ func (d *driver) setRoutes(kept []forward.Port) {
 	targets := map[forward.Port]forward.Target{}
 	var shared []forward.Rule
 	var installed []*routeState
-	for _, r := range d.portRoutes() {
+	for _, r := range slices.Concat(d.portRoutes(), d.tapRoutes()) {
 		allowed, err := d.leases.holdLocked(r.Target)
 		if !allowed {
 			r.err = err // nil for a lost lease, which the next plan reflects
@@ -392,6 +405,10 @@ func (d *driver) settleRoute(r *routeState, p plan) {
 		return
 	}
 	d.warnOwner(r)
+	if r.Wiretap && r.hasPort() {
+		d.settleTap(r)
+		return
+	}
 	if r.late {
 		r.late = false
 		d.reportLate(r)
@@ -432,6 +449,7 @@ func (d *driver) yield() {
 	d.recordPassed()
 	d.ownership, d.routes, d.pause = handedOver, nil, pauseState{}
 	d.setMovers() // which stops them all
+	d.setCaptures(nil)
 	if err := d.cfg.Forwarder.Yield(d.pod); err != nil {
 		d.cfg.Logger.Error("failed to yield pod", "err", err)
 	}

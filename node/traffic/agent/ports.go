@@ -229,7 +229,7 @@ func (d *driver) reportPassed(port forward.Port, count uint64) {
 		signal(m.rescan)
 	}
 	for _, r := range d.routes {
-		if r.err == nil && r.Port == port {
+		if r.err == nil && r.Port == port && !r.Wiretap {
 			d.pod.RecordBypassed(r.Target, cause, count)
 		}
 	}

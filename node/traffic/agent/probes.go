@@ -19,6 +19,9 @@ func (d *driver) watchProbes(ports map[forward.Port]portMode) error {
 			watched[port.Number] = probes.Port{Answered: answered[port]}
 		}
 	}
+	for _, r := range d.tapRoutes() { // which leave probes out
+		watched[r.Port.Number] = probes.Port{Answered: answered[r.Port]}
+	}
 	if err := d.pod.WatchProbes(watched); err != nil {
 		return fmt.Errorf("protect health probes: %w", err)
 	}

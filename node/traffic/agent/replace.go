@@ -130,6 +130,9 @@ func (d *driver) answeredPorts() map[forward.Port]bool {
 
 // findFailure returns the error of a port that r needs, if one is in failed.
 func (d *driver) findFailure(r *routeState, failed map[forward.Port]error) error {
+	if r.Wiretap {
+		return nil // it needs no armed port
+	}
 	if err := failed[r.Port]; err != nil || !r.Replace {
 		return err
 	}

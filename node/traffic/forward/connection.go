@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/proxy"
 	"trivet/tunnel"
 )
 
@@ -44,6 +45,9 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	c.socket = c.conn
 	if route := c.routeProbe(); route != nil {
 		return c.serveProbe(ctx, route)
+	}
+	if b, ok := c.pod.Backend.(*proxy.Backend); ok { // which has no copies from the kernel
+		c.conn = b.Tee(c.conn, c.dst)
 	}
 	c.awaitRoutes(ctx)
 	rules := c.pod.Routes.rulesOf(c.port())

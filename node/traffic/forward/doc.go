@@ -34,8 +34,8 @@
 // the application. All other connections are never parsed. When a port needs no more routing or
 // the agent stops or yields, callers are asked to reconnect between requests.
 //
-// A catch is a wiretap for which package httproute keeps the requests that go to the application,
-// with their responses. Each one that matches goes to the client on a stream of its own.
+// Catches and wiretaps take no part in routing. Package tap serves them from copies, and this
+// package only carries each copy to its client, on a stream of its own.
 //
 // # UDP
 //

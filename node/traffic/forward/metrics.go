@@ -9,6 +9,7 @@ import (
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/sourceip"
+	"trivet/node/traffic/tap"
 	"trivet/node/traffic/udp"
 	"trivet/tunnel"
 )
@@ -68,7 +69,9 @@ type metrics struct {
 	warningsDropped prometheus.Counter
 	datagrams       *udp.Counters
 
-	probeRequests, matchedRequests, unmatchedRequests, copiesDropped prometheus.Counter
+	probeRequests, matchedRequests, unmatchedRequests prometheus.Counter
+
+	tapLosses map[tap.Loss]prometheus.Counter
 
 	httpEvents *prometheus.CounterVec
 }
@@ -94,8 +97,11 @@ func newMetrics(reg prometheus.Registerer, tunneled *tunnel.Counters) *metrics {
 		}, []string{"reason"}),
 		dialsDropped:    drops.Counter(reg, "dial_request"),
 		warningsDropped: drops.Counter(reg, "warning"),
-		copiesDropped:   drops.Counter(reg, "wiretap_copy"),
 		datagrams:       &udp.Counters{},
+		tapLosses: map[tap.Loss]prometheus.Counter{
+			tap.CopyDropped: drops.Counter(reg, "wiretap_copy"), tap.PacketsDropped: drops.Counter(reg, "wiretap_packet"),
+			tap.Unread: drops.Counter(reg, "wiretap_unread"), tap.Unpaired: drops.Counter(reg, "wiretap_unpaired"),
+		},
 	}
 	for direction, load := range map[string]func() uint64{"to_client": tunneled.Out.Load, "from_client": tunneled.In.Load} {
 		auto.NewCounterFunc(prometheus.CounterOpts{

@@ -9,6 +9,7 @@ import (
 
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
+	"trivet/node/traffic/tap"
 )
 
 // idleGrace is how long the routed connections of a retired table may wait for a response
@@ -22,8 +23,8 @@ type Rule struct {
 	// Filter is nil for all traffic.
 	Filter  *httpfilter.Filter
 	Wiretap bool
-	// Catch, if set, restricts a wiretap to the exchanges with the application that have some
-	// outcome. The Target then has no Addr.
+	// Catch, if set, restricts a wiretap to the exchanges that have some outcome.
+	// The Target then has no Addr.
 	Catch *httpcatch.Condition
 }
 
@@ -42,6 +43,7 @@ func (r Rule) Equal(o Rule) bool {
 type ruleRoute struct {
 	Rule
 	route *Route
+	tap   *tap.Tap // nil unless Wiretap is set
 }
 
 // portRules is an immutable view of all that applies to a port.
@@ -52,9 +54,11 @@ type portRules struct {
 	kept bool
 	// filters are in the order in which they are tried.
 	filters []*ruleRoute
+	// taps read copies, so they have no part in routing.
+	taps []*tap.Tap
 	// plain takes the remaining traffic. If it is nil, the application does.
 	plain *Route
-	// targets lists all intercepts of the port.
+	// targets lists the intercepts that take traffic from the port.
 	targets []Target
 }
 
@@ -83,16 +87,15 @@ func (p *Pod) SetRules(rules []Rule, kept []Port) {
 			delete(r.rules, rule.Intercept)
 			continue
 		}
-		next[rule.Intercept] = &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
+		rr := &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
+		if rule.Wiretap {
+			rr.tap = p.newTap(rr)
+		}
+		next[rule.Intercept] = rr
 	}
 	r.kept = kept
 	r.replaceRulesLocked(next)
 	r.notifyLocked()
-}
-
-func (p *Pod) recordDroppedCopy(t Target) {
-	p.metrics.copiesDropped.Inc()
-	p.missed.add(t, reasonCopyDropped, true, 1)
 }
 
 // replaceRulesLocked cancels the routes left in r.rules and installs next.
@@ -150,8 +153,9 @@ func (r *Routes) publishLocked() {
 }
 
 func (p *portRules) add(rr *ruleRoute) {
-	p.targets = append(p.targets, rr.Target)
-	if !rr.Wiretap {
-		p.filters = append(p.filters, rr)
+	if rr.Wiretap {
+		p.taps = append(p.taps, rr.tap)
+	} else {
+		p.filters, p.targets = append(p.filters, rr), append(p.targets, rr.Target)
 	}
 }

@@ -34,6 +34,8 @@ func (p *Pod) RecordUnreadable(r Rule, cause string) {
 		// A stray connection to an HTTP port hides no request.
 	case r.Catch != nil:
 		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d %s, so its requests cannot be caught", port, first)})
+	case r.Wiretap:
+		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d %s, so your requests cannot be told from others, and none is copied", port, first)})
 	default:
 		w := Warning{
 			Message: fmt.Sprintf("port %d %s, so your requests cannot be told from others, and all of them go to the pod", port, first),

@@ -33,6 +33,9 @@ func newSocketIO(conn net.Conn, flag *inputFlag) io.ReadWriter {
 	if !ok {
 		return conn
 	}
+	if _, isWrapper := conn.(interface{ NetConn() net.Conn }); isWrapper { // which must see the bytes
+		return flaggedConn{conn, flag}
+	}
 	raw, err := sc.SyscallConn()
 	if err != nil {
 		return conn
@@ -49,6 +52,20 @@ func newSocketIO(conn net.Conn, flag *inputFlag) io.ReadWriter {
 	})
 	s.write.bind(sockutil.WriteNonblocking)
 	return s
+}
+
+// A flaggedConn sets a flag after each read.
+type flaggedConn struct {
+	net.Conn
+	flag *inputFlag
+}
+
+func (c flaggedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n > 0 {
+		c.flag.Store(true)
+	}
+	return n, err
 }
 
 // peek reports whether the kernel has unread data for conn, or the end of its input. It may be

@@ -23,6 +23,16 @@ func isPodLocal(src, dst netip.AddrPort) bool {
 // RouteConn returns the route of a stolen connection that is a probe, or cannot be told
 // from one, and otherwise nil. It does not read from conn.
 func (g *Guard) RouteConn(conn net.Conn, src, dst netip.AddrPort) *Route {
+	return g.routeConn(src, dst, func(*hostState) bool { return g.IsProbe(sockutil.Cookie(conn)) })
+}
+
+// RouteHandshake is like [Guard.RouteConn] for a connection of which only packets are at hand, even
+// one that has been closed. It needs the sequence numbers of the caller's and the server's first bytes.
+func (g *Guard) RouteHandshake(src, dst netip.AddrPort, srcSeq, dstSeq uint32) *Route {
+	return g.routeConn(src, dst, func(h *hostState) bool { return h.tracer != nil && h.tracer.IsProbeHandshake(srcSeq, dstSeq) })
+}
+
+func (g *Guard) routeConn(src, dst netip.AddrPort, isTraced func(*hostState) bool) *Route {
 	s, h := g.lookupPort(dst.Port()), g.host.Load()
 	switch {
 	case s == nil || h == nil:
@@ -31,7 +41,7 @@ func (g *Guard) RouteConn(conn net.Conn, src, dst netip.AddrPort) *Route {
 		return &Route{s.answered, nodeWarning(dst.Port(), h.kubeletErr)}
 	case isPodLocal(src, dst) && g.checkExec(h) != nil:
 		return &Route{s.answered, podWarning(g.checkExec(h))}
-	case g.IsProbe(sockutil.Cookie(conn)):
+	case isTraced(h):
 		return &Route{Answered: s.answered}
 	}
 	return nil

@@ -83,12 +83,12 @@ func Open(ns *netns.Handle, cfg Config) (*Capture, error) {
 func (c *Capture) Close() { c.socket.Close() }
 
 // Run passes the packets to h until ctx is done, and then closes all Streams. It returns nil in
-// that case. After a panic of h, it may be called again.
+// that case. It may be called once.
 func (c *Capture) Run(ctx context.Context, h Handler) error {
 	t := newTable(c.cfg, h, c.started)
-	defer func() { c.started = time.Now() }()
 	defer t.closeAll()
 	var p packet
+	var filtered bool
 	for advanced := time.Now(); ; {
 		data, info, err := c.socket.ZeroCopyReadPacketData()
 		progress := Progress{Time: info.Timestamp}
@@ -97,7 +97,10 @@ func (c *Capture) Run(ctx context.Context, h Handler) error {
 			progress = Progress{Time: time.Now().Round(0), Drained: true}
 		case err != nil:
 			return fmt.Errorf("read packets: %w", err)
+		case !filtered && info.Timestamp.Before(c.started):
+			// The ring begins with packets from before the filter was attached.
 		case p.decode(data, info.Length):
+			filtered = true
 			p.loopback, p.time = info.InterfaceIndex == loopbackIndex, info.Timestamp
 			t.add(&p)
 		}

@@ -69,7 +69,6 @@ func (t *table) orient(p *packet) (connKey, Direction) {
 }
 
 func (t *table) wants(server endpoint) bool {
-	// The ring begins with packets from before the filter was attached.
 	return server.port == t.cfg.Port && (len(t.cfg.Addrs) == 0 || slices.Contains(t.cfg.Addrs, server.addrPort().Addr()))
 }
 

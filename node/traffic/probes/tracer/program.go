@@ -51,6 +51,7 @@ type objects struct {
 	Probed  *ebpf.Map     `ebpf:"trivet_probed"`
 	Probes  *ebpf.Map     `ebpf:"trivet_probes"`
 	Exempts *ebpf.Map     `ebpf:"trivet_exempts"`
+	Seqs    *ebpf.Map     `ebpf:"trivet_seqs"`
 }
 
 // shared is the program of this process, which is attached while any slot is in use.
@@ -140,5 +141,5 @@ func loadProgram() (*program, error) {
 }
 
 func (p *objects) close() error {
-	return errors.Join(p.Program.Close(), p.Slots.Close(), p.Pods.Close(), p.Probed.Close(), p.Probes.Close(), p.Exempts.Close())
+	return errors.Join(p.Program.Close(), p.Slots.Close(), p.Pods.Close(), p.Probed.Close(), p.Probes.Close(), p.Exempts.Close(), p.Seqs.Close())
 }

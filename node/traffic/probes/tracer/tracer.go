@@ -123,6 +123,19 @@ func (t *Tracer) IsProbe(cookie uint64) bool {
 	return t.probes != nil && t.probes.Lookup(cookie, &present) == nil
 }
 
+// IsProbeHandshake is like IsProbe for the connection whose caller's and server's first bytes have the
+// given sequence numbers. The node remembers some thousands of probes that way.
+func (t *Tracer) IsProbeHandshake(callerSeq, serverSeq uint32) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	var cookie uint64
+	var present uint8
+	if t.program == nil || t.program.Seqs.Lookup(uint64(callerSeq)<<32|uint64(serverSeq), &cookie) != nil {
+		return false
+	}
+	return t.probes.Lookup(cookie, &present) == nil
+}
+
 // IsExecWaiting reports whether an [Exec] process has a connection to an untraced port of
 // the pod, provided that the latest such connection is younger than maxAge.
 func (t *Tracer) IsExecWaiting(maxAge time.Duration) bool {

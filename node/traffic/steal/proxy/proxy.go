@@ -41,6 +41,8 @@ type Backend struct {
 	listener *proxyListener
 	dialer   net.Dialer
 	dials    steal.DialQueue
+	// watches holds the *Watch of each port number that has one.
+	watches sync.Map
 
 	// ctx is canceled by Close.
 	ctx    context.Context
@@ -351,7 +353,7 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 			tunnel.Reset(conn)
 			return
 		}
-		tunnel.Splice(p.ctx, conn, app.Conn)
+		tunnel.Splice(p.ctx, &tee{Conn: conn, backend: p, dst: r.original(conn.LocalAddr()), app: app.Conn}, app.Conn)
 	})
 }
 

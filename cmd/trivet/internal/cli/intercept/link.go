@@ -9,13 +9,14 @@ import (
 )
 
 // findLinks returns the links of the first port that has a key and an Ingress, or else of the first
-// that has a key and may serve a browser. They are empty if there is neither.
+// that has a key and may serve a browser. They are empty if there is neither. A wiretap has none, because
+// it cannot answer them.
 func findLinks(intercepts []*client.Intercept) (links httpfilter.Links) {
 	for _, i := range intercepts {
 		key := i.Spec().Filter.Key
 		for _, port := range i.Status().Ports {
 			switch {
-			case key == "" || GuessOtherProtocol(port) != "":
+			case key == "" || i.Spec().Wiretap || GuessOtherProtocol(port) != "":
 			case port.IngressURL != "":
 				return httpfilter.NewLinks(port.IngressURL, key)
 			case links.Set == "" && !strings.HasPrefix(port.Name, "grpc"):

@@ -178,9 +178,9 @@ func explainRoute(port int32, intercepts []*operatorv1.Intercept, req namedReque
 		case v.Disposition != "ACTIVE":
 			rule.Result = "matches, but is not active: " + v.state()
 		case i.GetCatch() != "":
-			rule.Result = "gets a copy if the application answers it and the outcome matches"
+			rule.Result = "gets a copy if the outcome matches" + describeUnread(i)
 		case i.GetWiretap():
-			rule.Receives, rule.Result = true, "gets a copy"
+			rule.Receives, rule.Result = true, "gets a copy"+describeUnread(i)
 		case taken:
 			rule.Result = "matches, but an earlier intercept takes the request"
 		default:
@@ -188,13 +188,21 @@ func explainRoute(port int32, intercepts []*operatorv1.Intercept, req namedReque
 			route.Destination = fmt.Sprintf("intercept %s of %s", i.GetName(), i.GetClient())
 			route.Links = v.Links
 		}
-		// The intercepts of a port report the same connections.
-		if rule.Receives && route.Bypassing == nil {
+		// The intercepts that take from a port report the same connections.
+		if rule.Receives && !v.Wiretap && route.Bypassing == nil {
 			route.Bypassing = i.GetBypassing()
 		}
 		route.Rules = append(route.Rules, rule)
 	}
 	return route
+}
+
+// describeUnread returns a clause about the connections whose requests a catch or a wiretap misses, or "".
+func describeUnread(i *operatorv1.Intercept) string {
+	if len(i.GetBypassing()) == 0 {
+		return ""
+	}
+	return ", except on " + strings.Join(i.GetBypassing(), "; ")
 }
 
 var ruleColumns = []render.Column[ruleView]{

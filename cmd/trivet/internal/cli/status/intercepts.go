@@ -50,7 +50,7 @@ func viewIntercept(i *operatorv1.Intercept) interceptView {
 		TargetHost: i.GetTargetHost(), TargetPort: i.GetTargetPort(), CreatedAt: render.OptionalTime(i.GetCreatedAt()),
 		OnlyService: i.GetOnlyService(),
 	}
-	if key := httpfilter.VisibleKey(i.GetHeaderFilters()); key != "" {
+	if key := httpfilter.VisibleKey(i.GetHeaderFilters()); key != "" && !v.Wiretap { // which cannot answer a link
 		v.Links = httpfilter.NewLinks(i.GetIngressUrl(), key)
 	}
 	switch {

@@ -121,8 +121,8 @@ struct {
 } trivet_callers SEC(".maps");
 
 /*
- * The callers' cookies, by the sequence numbers of probes whose final ACK is
- * on its way. That takes microseconds, so the pods can share this map.
+ * The callers' cookies, by the sequence numbers of recent probes. An entry is
+ * needed until a catch has read the handshake, so the pods can share this map.
  */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
