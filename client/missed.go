@@ -24,7 +24,7 @@ var missedCauses = map[string]string{
 	"node_stalled":   "the node was not responding",
 	"agent_starting": "a pod was being set up for the intercept",
 	"overloaded":     "it was overloaded",
-	"head_limit":     "the headers were too large or too slow for the filter",
+	"head_limit":     "the headers were too large, too slow or too malformed for the filter",
 	"copy_dropped":   "it had no memory to spare, or the local process was unreachable or too slow",
 }
 

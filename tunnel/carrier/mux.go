@@ -211,15 +211,19 @@ func (m *mux) advance(elapsed time.Duration) time.Duration {
 	m.mu.Lock()
 	defer m.unlock()
 	timeout := m.endpoint.cfg.ResumeTimeout
+	absentAt := absentAfter + reconnectTrips*m.flow.RTT()
 	switch suspended := time.Since(m.suspendedAt); {
 	case m.link != nil:
 		m.flow.Tick()
 		m.checkPeerLocked(m.link, elapsed)
 	case suspended >= timeout:
 		m.endLocked(errs.New(codes.Unavailable, ReasonLost, "the tunnel was interrupted for more than %s", timeout))
-	case !m.client && m.state == stateSuspended && suspended >= absentAfter+reconnectTrips*m.flow.RTT():
+	case !m.client && m.state == stateSuspended && suspended >= absentAt:
 		m.setStateLocked(stateAbsent)
 		m.withdrawLocked()
+		fallthrough
+	case m.state == stateAbsent:
+		m.releaseKeptLocked(suspended - absentAt)
 	}
 	// A node stays awake to recheck its peers. It shares these ticks with its heartbeat.
 	m.sleeping = m.client && m.link != nil && m.link.sincePing == 0 && m.flow.Idle()
@@ -351,6 +355,7 @@ func (m *mux) attach(l *link, generation, offset uint64) (time.Duration, error) 
 	}
 	var longest time.Duration
 	for st := range m.streams {
+		st.write.ready.Broadcast() // for holdBack
 		if generation > 1 && st.err == nil {
 			longest = max(longest, st.currentStallLocked())
 			st.stats.Resumes++

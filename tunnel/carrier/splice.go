@@ -28,12 +28,14 @@ func Splice(ctx context.Context, st *Stream, conn net.Conn) error {
 }
 
 // SpliceObserved is like [Splice] and shows the data to o, which may be nil. If the result
-// is [ErrDetached], st stays open and belongs to the caller again.
+// is [ErrDetached], st stays open and belongs to the caller again. If it is an
+// [*InterruptedError], which needs a [Keeper], conn does.
 func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) error {
 	// If this process dies, the local peer must not mistake the truncation for EOF.
 	tunnel.ResetOnClose(conn, true)
 	tunnel.LimitUnsent(conn)
 	sp := &splicer{stream: st, socket: newSocket(conn), observer: o}
+	sp.keeper, _ = o.(Keeper)
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
 
 	if !st.mux.client {
@@ -51,11 +53,14 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 	}
 	defer st.Close()
 	switch {
-	case withdrawn:
+	case withdrawn, sp.interrupted:
 		_ = conn.SetReadDeadline(time.Now())
 		uploader.Wait()
 		_ = conn.SetDeadline(time.Time{})
-		return &UndeliveredError{Data: sp.early}
+		if withdrawn {
+			return &UndeliveredError{Data: sp.early}
+		}
+		return &InterruptedError{Data: sp.held, cause: err}
 	case err == nil, !aborted && tunnel.Drain(ctx, conn) && sp.finDelivered:
 		tunnel.ResetOnClose(conn, false)
 		_ = conn.Close()
@@ -71,12 +76,15 @@ type splicer struct {
 	stream   *Stream
 	socket   *socket
 	observer Observer // may be nil
+	keeper   Keeper   // observer, if it is one
 	// early holds the data read while the connection can still go elsewhere. Flow control
 	// bounds it until the stream is delivered, and maxDeclinable after that. upload owns it.
 	early []byte
+	// held is the data of an [InterruptedError]. upload owns it.
+	held []byte
 
 	// The mux's mutex guards the remaining fields.
-	uploadDone, finDelivered, detached bool
+	uploadDone, finDelivered, detached, interrupted bool
 	// observed counts the buffered bytes that the observer has seen.
 	observed int
 }
@@ -89,7 +97,7 @@ func (sp *splicer) run(uploader *sync.WaitGroup) (withdrawn, aborted bool, err e
 	st.splice = sp
 	uploader.Go(sp.upload)
 	err = sp.downloadLocked()
-	st.splice = nil
+	st.splice, sp.interrupted = nil, sp.isInterruptedLocked() && sp.observed == 0
 	return st.withdrawn, st.aborted, err
 }
 
@@ -127,6 +135,10 @@ func (sp *splicer) copyToStream() error {
 		p := (*buf)[:n]
 		if retain {
 			retain = sp.retainEarly(p)
+		}
+		if sp.keeper != nil && sp.holdBack(p) {
+			buffers.put(buf)
+			return errAbsent
 		}
 		if sp.observer != nil {
 			sp.observer.Output(p)

@@ -3,9 +3,11 @@
 package forward
 
 import (
+	"bufio"
 	"context"
 	"net"
 	"net/netip"
+	"sync"
 	"time"
 
 	"trivet/node/traffic/steal"
@@ -29,6 +31,8 @@ type connection struct {
 	leg *leg
 	// replay holds the bytes or datagrams that were read for a client that never got them.
 	replay [][]byte
+	// kept is set if conn has outlasted its tunnel, between two requests.
+	kept bool
 }
 
 // run serves the connection until it closes and returns its outcome.
@@ -75,6 +79,14 @@ func (c *connection) deliver(ctx context.Context) (outcome, reason) {
 	for out == outcomeRetry {
 		out, cause = c.tryClient(ctx)
 	}
+	switch {
+	case !c.kept:
+	case c.leg == nil:
+		c.conn = c.withReplay()
+		return c.routeRequests(ctx) // for the owner may return
+	case c.awaitStraggler(ctx):
+		out, cause = outcomeApp, reasonOwnerAway
+	}
 	switch out {
 	case outcomeApp:
 		return c.fallBack(ctx, cause)
@@ -82,6 +94,20 @@ func (c *connection) deliver(ctx context.Context) (outcome, reason) {
 		tunnel.Reset(c.conn)
 	}
 	return out, cause
+}
+
+// awaitStraggler retires a leg that has outlasted its tunnel. It reports whether the router had already
+// chosen it for another request, and otherwise closes it.
+func (c *connection) awaitStraggler(ctx context.Context) bool {
+	c.leg.fellBack.Store(true)
+	in := bufio.NewReader(c.withReplay())
+	c.conn, c.replay = tunnel.WithReader(c.conn, in), nil
+	defer c.resetWhenDone(ctx)()
+	_, err := in.Peek(1)
+	if err != nil {
+		_ = c.conn.Close()
+	}
+	return err == nil
 }
 
 // tryClient tunnels the connection along its current route. Unless the outcome is
@@ -176,6 +202,21 @@ func (c *connection) releasePod() {
 	if c.protocol != steal.UDP && !c.released {
 		c.released = true
 		c.pod.Release()
+	}
+}
+
+// keepPod holds a pod reference until release is called, because any request may need the application.
+// But a WebSocket must not keep the backend open after its agent, so the reference ends with the routes.
+func (c *connection) keepPod() (release func()) {
+	if c.released && !c.pod.Acquire() {
+		return func() {}
+	}
+	c.released = true
+	drop := sync.OnceFunc(c.pod.Release)
+	stop := context.AfterFunc(c.pod.Routes.fresh.ctx, drop)
+	return func() {
+		stop()
+		drop()
 	}
 }
 

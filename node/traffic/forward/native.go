@@ -10,6 +10,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
+	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/steal"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -62,9 +63,10 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 		st.Reset(err)
 		panic(err) // the connection is reset further up
 	})
-	c.releasePod()
 	defer f.cfg.Meter.trackTunnel(to.Intercept, st.Bytes)()
 	switch err := c.spliceStream(ctx, st); {
+	case c.kept:
+		return c.classifyEnd(err)
 	case c.replay != nil:
 		return outcomeApp, reasonOwnerAway
 	case errs.Reason(err) == tunnel.ReasonRejected:
@@ -79,7 +81,7 @@ const flowEndTimeout = 5 * time.Second
 
 // spliceStream copies between the connection and st until they close or the intercept
 // is removed. If st never reached the client, it sets c.replay and leaves the
-// connection open.
+// connection open. So it does if st has ended between two requests, and then it also sets c.kept.
 func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error {
 	defer context.AfterFunc(ctx, func() {
 		st.Reset(errStopped)
@@ -92,12 +94,30 @@ func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error
 		defer context.AfterFunc(c.to.ctx, func() { time.AfterFunc(flowEndTimeout, func() { st.Reset(errStopped) }) })()
 		conn = carrier.NewDatagrams(conn, c.idleTimeout)
 	}
+	if c.protocol == steal.TCP && (c.leg == nil || !c.leg.isCopy) {
+		return c.spliceFollowed(ctx, st)
+	}
+	c.releasePod()
 	err := carrier.Splice(c.to.interceptCtx, st, conn)
 	if undelivered, ok := errors.AsType[*carrier.UndeliveredError](err); ok {
 		c.replay = [][]byte{undelivered.Data}
 		if flow, ok := conn.(*carrier.Datagrams); ok {
 			c.replay = append(c.replay[:0], flow.Detach(undelivered.Data)...)
 		}
+	}
+	return err
+}
+
+// spliceFollowed is the part of spliceStream for a caller's TCP connection.
+func (c *connection) spliceFollowed(ctx context.Context, st *carrier.Stream) error {
+	defer c.keepPod()()
+	var follower httproute.Follower
+	err := carrier.SpliceObserved(c.to.interceptCtx, st, c.conn, &follower)
+	if undelivered, ok := errors.AsType[*carrier.UndeliveredError](err); ok {
+		c.replay = [][]byte{undelivered.Data}
+	}
+	if interrupted, ok := errors.AsType[*carrier.InterruptedError](err); ok && !follower.Dismiss(ctx, c.conn) {
+		c.kept, c.replay = true, [][]byte{interrupted.Data}
 	}
 	return err
 }

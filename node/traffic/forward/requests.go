@@ -66,19 +66,14 @@ func (c *connection) newRouter(ctx context.Context) *requestRouter {
 
 // routeRequests serves the connection per request until it closes.
 func (c *connection) routeRequests(ctx context.Context) (outcome, reason) {
-	// Any request may need the backend, but a WebSocket must not keep it open after its agent.
-	stale, release := c.pod.Routes.fresh.ctx, sync.OnceFunc(c.pod.Release)
-	c.released = true
-	defer release()
-	defer context.AfterFunc(stale, release)()
-
+	defer c.keepPod()()
 	r := c.newRouter(ctx)
 	defer r.legs.Wait()
 	defer c.pod.spliced.Delete(c)
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
 		Memory: c.forwarder.memoryLevel, Shed: isShedding, OnPanic: c.pod.recordPanic,
-		Drain: c.pod.Routes.retired, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
+		Drain: c.pod.Routes.retired, CloseIdle: c.pod.Routes.fresh.ctx, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
 	})
 	return outcomeRouted, reasonClean
 }
