@@ -35,15 +35,15 @@ func TestRevocationClosesConnections(t *testing.T) {
 		})
 		i.Await(t, waitTimeout, "active", 0)
 		conn := openConn(t, c.V4)
-		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n")
+		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\nHE") // an idle connection would go on with the application
 		resp, readErr := http.ReadResponse(bufio.NewReader(conn), nil)
 		if err := errors.Join(err, readErr, i.Signal(syscall.SIGSTOP)); err != nil || resp.StatusCode != http.StatusNotFound {
 			t.Fatalf("request to the local process: %v, %v", resp, err)
 		}
 		start := time.Now()
 		c.MustRun(t, strings.Fields(step.revoke)...)
-		// A stopped client would lose its streams anyway, but much later.
-		_ = conn.SetReadDeadline(time.Now().Add(15 * time.Second))
+		// A stopped client would lose its streams anyway, but later.
+		_ = conn.SetReadDeadline(time.Now().Add(7 * time.Second))
 		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("Read() after %q = %v, want ECONNRESET", step.revoke, err)
 		}

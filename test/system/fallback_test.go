@@ -74,8 +74,10 @@ func TestAbsentClient(t *testing.T) {
 		// Suspending the client keeps it from ending the lease itself.
 		conn := openConn(t, c.Admin)
 		wantConnBackend(t, conn, harness.Local)
+		if _, err := conn.Write([]byte("GE")); err != nil { // an idle connection would go on with the application
+			t.Fatal(err)
+		}
 		resume := suspend(t, leased)
-		// Without the lease, the connection would wait 30 s for the client to resume.
 		if err := awaitPeerClose(t, conn, 20*time.Second); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("Read() = %v, want ECONNRESET", err)
 		}

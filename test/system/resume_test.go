@@ -141,7 +141,7 @@ func TestConnectionsSurviveRelayLoss(t *testing.T) {
 	}
 	c.Restart(t, 1)
 
-	// Deleting the intercept resets idle connections.
+	// Deleting the intercept resets idle connections that are not HTTP.
 	conn := openConn(t, c.V4)
 	if _, err := conn.Write([]byte("a")); err != nil {
 		t.Fatal(err)

@@ -60,10 +60,10 @@ func TestRealTraffic(t *testing.T) {
 	late := openConn(t, c.V4)
 	wantConnBackend(t, late, harness.Local)
 	i.Interrupt(t)
-	_ = awaitPeerClose(t, late, waitTimeout)
-	_ = awaitPeerClose(t, early4, waitTimeout)
-	_ = awaitPeerClose(t, early6, waitTimeout)
 	wantBackend(t, c, harness.App)
+	for _, conn := range []*harness.Conn{late, early4, early6} {
+		wantConnBackend(t, conn, harness.App)
+	}
 
 	t.Run("client and agent on different servers", func(t *testing.T) {
 		sum := writeRandom(t, filepath.Join(local.Root, "medium"), mediumSize)

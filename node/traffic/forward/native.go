@@ -116,7 +116,11 @@ func (c *connection) spliceFollowed(ctx context.Context, st *carrier.Stream) err
 	if undelivered, ok := errors.AsType[*carrier.UndeliveredError](err); ok {
 		c.replay = [][]byte{undelivered.Data}
 	}
-	if interrupted, ok := errors.AsType[*carrier.InterruptedError](err); ok && !follower.Dismiss(ctx, c.conn) {
+	switch interrupted, ok := errors.AsType[*carrier.InterruptedError](err); {
+	case !ok:
+	case ctx.Err() != nil:
+		tunnel.Reset(c.conn)
+	case !follower.Dismiss(ctx, c.conn):
 		c.kept, c.replay = true, [][]byte{interrupted.Data}
 	}
 	return err
