@@ -21,7 +21,7 @@ import (
 // requirements lists what each feature needs besides root.
 var requirements = map[string][]requirement{
 	feature.Intercepts:    {netAdmin, ptrace, lockedMemory, socketLookup},
-	feature.Takeover:      {netAdmin, netRaw, ptrace, lockedMemory},
+	feature.Takeover:      {netAdmin, netRaw, ptrace, lockedMemory, kernelTypes},
 	feature.CallerAddress: {netAdmin, readSearch, lockedMemory, cgroupPrograms},
 	feature.HealthProbes:  {netAdmin, readSearch, lockedMemory, cgroupPrograms, kernelTypes, noLockdown},
 	feature.Modules:       {setUID, setGID, kill, moduleHelpers, kernelTypes, noLockdown},

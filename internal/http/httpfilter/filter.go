@@ -22,6 +22,9 @@ func (f *Filter) Equal(o *Filter) bool {
 		slices.EqualFunc(f.paths, o.paths, func(a, b pattern) bool { return a.source == b.source })
 }
 
+// HasKey reports whether f, which may be nil, matches only requests that carry a key.
+func (f *Filter) HasKey() bool { return f != nil && f.keys > 0 }
+
 // Match reports whether req satisfies f. It uses only the method, target and fields,
 // so req may describe a request of any HTTP version.
 func (f *Filter) Match(req *http1.Request) bool {

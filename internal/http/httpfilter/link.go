@@ -44,7 +44,7 @@ func NewLinks(page, key string) Links {
 // IsLink reports whether req opens one of the [Links] for the key of f. The other conditions of f
 // do not matter, because they concern the requests that follow.
 func (f *Filter) IsLink(req *http1.Request) bool {
-	if f == nil || f.keys == 0 || (string(req.Method) != http.MethodGet && string(req.Method) != http.MethodHead) {
+	if !f.HasKey() || (string(req.Method) != http.MethodGet && string(req.Method) != http.MethodHead) {
 		return false
 	}
 	_, query, _ := bytes.Cut(req.Target, []byte("?"))

@@ -3,14 +3,17 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"trivet/internal/timing/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
+	"trivet/node/workload"
 )
 
 const (
@@ -101,21 +104,31 @@ func connsToReset(conns []steal.ExistingConn, queued map[netip.AddrPort]bool) (d
 
 // setMovers runs a mover for each port that has routes in effect whose connections are to be moved.
 func (d *driver) setMovers() {
-	wanted := map[forward.Port][]*routeState{}
+	wanted := map[forward.Port][]forward.Rule{}
 	for _, r := range d.portRoutes() {
 		if r.inEffect && !d.overloaded && !r.Replace && r.Port.Protocol == steal.TCP {
-			wanted[r.Port] = append(wanted[r.Port], r)
+			wanted[r.Port] = append(wanted[r.Port], r.Rule)
 		}
 	}
 	for port, m := range d.movers {
-		if !m.serves(wanted[port]) {
+		if wanted[port] == nil {
 			m.stop()
 			delete(d.movers, port)
 		}
 	}
-	for port, routes := range wanted {
-		if d.movers[port] == nil {
-			d.movers[port] = d.startMover(routes)
+	for port, rules := range wanted {
+		slices.SortFunc(rules, func(a, b forward.Rule) int { return cmp.Compare(a.Intercept, b.Intercept) })
+		if m := d.movers[port]; m != nil {
+			m.setRules(rules)
+		} else {
+			d.movers[port] = d.startMover(rules)
 		}
 	}
+}
+
+// isIntercepted reports whether an intercept of the port applies to connections to dst. On the host
+// network, it does so only at the pod's addresses.
+func isIntercepted(pod *workload.Pod, b steal.Backend, dst netip.AddrPort) bool {
+	keys, to := keysOf(pod, b, tcpPort(dst.Port())), steal.TCPKey(dst)
+	return !pod.Net.Host || slices.Contains(keys, to) || slices.Contains(keys, to.Wildcard())
 }

@@ -113,9 +113,9 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 	return conns
 }
 
-// Adopt moves a connection to dst away from the application and serves it like a stolen one. If
-// the node is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
-func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, move func(net.Listener) (net.Conn, error)) error {
+// Adopt moves the connection of a held request away from the application, and serves it like a stolen
+// one. If the node is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
+func (f *Forwarder) Adopt(ctx context.Context, pod *Pod, conn steal.ExistingConn, hold *takeover.Hold) error {
 	if f.checkRoom() != nil {
 		pod.signalOverload() // which stops the moving
 		return takeover.ErrBusy
@@ -123,17 +123,22 @@ func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, move func(net.Listener) 
 	if !pod.Acquire() {
 		return errAgentStopped
 	}
-	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, accepted: time.Now()}
+	in := inbound{protocol: steal.TCP, dst: conn.To, pod: pod}
+	dial := func(ctx context.Context) (net.Conn, error) { return pod.dialApp(ctx, conn.To, conn.From, nil) }
 	err := panics.Try(func() (err error) {
+		if err := hold.Drain(ctx, takeover.Server{Dup: conn.Dup, Reset: conn.Reset, Dial: dial}); err != nil {
+			return err
+		}
 		pod.moving.Lock()
 		defer pod.moving.Unlock()
-		in.conn, err = move(pod.Backend.Listener())
+		in.conn, err = hold.Move(pod.Backend.Listener())
 		return err
 	})
 	if err != nil {
 		pod.Release()
 		return err
 	}
+	in.accepted = time.Now()
 	limitUnsent(in.conn)
 	f.enqueue(in)
 	return nil

@@ -90,7 +90,7 @@ func TestProbeSlotIsNotLentToClient(t *testing.T) {
 func TestOverloadedNodeMovesNoConnection(t *testing.T) {
 	t.Parallel()
 	p := newPod(newForwarder(t, limit.Usage{Descriptors: 0.85}))
-	if err := p.forwarder.Adopt(p, podAddr, nil); !errors.Is(err, takeover.ErrBusy) {
+	if err := p.forwarder.Adopt(t.Context(), p, steal.ExistingConn{To: podAddr}, nil); !errors.Is(err, takeover.ErrBusy) {
 		t.Errorf("Adopt() = %v, want %v", err, takeover.ErrBusy)
 	}
 }

@@ -1,51 +1,46 @@
 //go:build linux
 
-// Package takeover gets an application's established TCP connections onto the node's
-// routing path without failing a request.
+// Package takeover gets an application's established TCP connections onto the node's routing
+// path. It touches a connection only for a request that an intercept wants.
 //
-// The state of a socket cannot show that it is between requests: a pooled connection, a
-// quiet WebSocket and a paused event stream look alike, and any close can cross a request
-// on the wire. So a [Watcher] waits for the caller's next data.
+// A socket does not show what happened before the node began to look. An idle connection, a paused
+// upload and a server that still owes a response all have empty queues. So the package concludes
+// nothing from silence, and takes its evidence from the two peers.
 //
-//   - An HTTP/1 request proves that the previous exchange is over. The first one passes, and a
-//     socket filter copies its head, which says where the next one starts. The filter keeps that
-//     one from the application and copies it whole. The Watcher recreates the connection in this
-//     process with TCP_REPAIR and resends the copy, so the caller need not retransmit.
-//   - HTTP/2 has state that cannot be moved. [Socket.GoAway] asks the caller to open its
-//     next streams on a new connection, and lets the open ones finish.
-//   - A WebSocket is recognized, so that it can be left alone.
+// # HTTP/1
 //
-// # Why no byte is lost or repeated
+// A [Watcher] attaches a filter to the server's socket. The filter copies the start of each request,
+// and holds those that may be wanted: it drops their segments, and the Watcher sends the copies on
+// unless the request is taken. A held byte is not acknowledged, so if this process dies or stalls,
+// the hold runs out and the caller's retransmission arrives.
 //
-// To hold a segment is to cut off its payload before TCP sees it. A held byte is therefore not
-// acknowledged, and stays in the caller's retransmission queue until some socket accepts it. The
-// copy only saves the wait for that retransmission. If the copy is lost, or this process dies
-// before the move begins, the byte still arrives.
+// To take a request, [Hold.Drain] tells the server's socket that the caller has no room, and gives
+// it a last request of the node's own, which asks for a close. [Hold.Move] then recreates the
+// connection in this process with TCP_REPAIR. This is sound for three reasons:
 //
-// A move happens only at a point where the two directions are empty, and [Watcher.Move] verifies
-// that point after it has frozen the socket:
+//   - No caller gets another request's response. A server answers in order, so once it has closed,
+//     it has written all that it owed, followed by its answer to the last request. That answer
+//     is known from a second connection, and stays behind the closed window. All before it
+//     reaches the caller, ahead of the response to the held request. If the output does not end
+//     with that answer, the held request is not answered. Only the Hold can open the window, so
+//     the death of this process releases nothing.
+//   - No stranger loses a request. The earlier requests are answered by the server, and the later
+//     ones follow the held one. The server gets no byte of these, and the new socket starts at
+//     their first. The held bytes are no stranger's body: either the framing of a request that was
+//     seen and answered says that a request starts there ([Hold.Certain]), or the user of this
+//     package knows whose they are, because they carry a key.
+//   - A wanted request does not reach the server unnoticed. It is held from the moment of
+//     [Watcher.Watch], and one that is not taken is reported as an [Event].
 //
-//   - The server has read every byte before the held request, and received none of that request.
-//   - The caller has acknowledged every byte that the server has written.
+// # HTTP/2
 //
-// The new socket starts at these same two sequence numbers, and the old one is disconnected first.
-// Each byte of the caller thus goes to exactly one of them, and TCP discards a copy or a
-// retransmission of what it already has. If either condition fails, nothing is changed, and the
-// copy goes to the server's socket.
-//
-// The argument has these limits:
-//
-//   - Empty queues do not prove that the server has nothing more to say. That rests on HTTP/1, whose
-//     caller starts a request only after the last response has ended. A caller that pipelines can lose a response.
-//   - A move is a few system calls. If this process dies during one, or the kernel refuses to
-//     restore the new socket, the connection breaks, which the caller sees.
-//   - If this process stalls during a move until the hold has run out, the old socket can acknowledge
-//     a retransmission. The request then depends on the copy alone.
+// HTTP/2 has state that cannot be moved, so a [Reconnector] asks the caller to open its next streams
+// on a new connection. It follows the frames in copies of the connection's packets, from a response
+// that answers a request which it has seen. The kernel then accepts its GOAWAY frame only if the
+// server has written nothing since the end of a frame, and checks that under the socket's lock.
 //
 // # Requirements
 //
-// The filter holds requests only while [Watcher.Serve] is keeping up. If this process dies or
-// hangs just then, the filter lets retransmissions pass after 500 ms.
-//
-// The package needs Linux 5.8, CAP_NET_ADMIN, CAP_NET_RAW, and CAP_BPF or CAP_SYS_ADMIN.
+// The package needs Linux 5.10 with BTF, CAP_NET_ADMIN, CAP_NET_RAW, and CAP_SYS_ADMIN or CAP_BPF
+// and CAP_PERFMON.
 package takeover

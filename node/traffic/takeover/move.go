@@ -4,6 +4,7 @@ package takeover
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -25,41 +26,56 @@ const (
 	hasTimestamps = 1
 	hasSACK       = 2
 	hasScaling    = 4
-	// scalesOffset locates tcpi_snd_wscale and tcpi_rcv_wscale, which unix.TCPInfo omits.
-	scalesOffset = 6
 )
 
-// A checkpoint is the state of a connection whose queues are empty.
+// smallOutput is the number of bytes that fit in the send buffer of any new socket.
+const smallOutput = 2 << 10
+
+// A checkpoint is the state of a connection as its caller knows it.
 type checkpoint struct {
-	sendSeq, recvSeq, timestamp int
+	sendSeq, recvSeq uint32
+	timestamp        int
 	// window is struct tcp_repair_window.
 	window  struct{ sndWl1, sndWnd, maxWindow, rcvWnd, rcvWup uint32 }
 	options []unix.TCPRepairOpt
 }
 
-// Move takes the connection of a held [Event] from its server, which sees it end, and returns it.
-// The caller notices nothing. Move returns ErrBusy unless the server has answered all that it received.
+// Move recreates a drained connection in this process. The server's last responses have been
+// written to the result, and its input begins with the held request. The caller notices nothing.
 //
 // For a moment the connection has no socket. ln is the listener of package sockutil that gets its
 // segments then, and would answer them with a reset. It serves one Move at a time.
-func (w *Watcher) Move(s Socket, ln net.Listener) (net.Conn, error) {
-	// If the hold ran out before the disconnect, the server's socket could acknowledge a retransmission
-	// and then lose it. So a move begins only with moveTime to spare. moveTo checks the queues again.
-	st, err := s.state()
-	isHolding := w.lookup(w.current.Cookie).Until > monotonic()+moveTime
-	if err != nil || !isHolding || !st.isAnswered() {
-		return nil, cmp.Or(err, ErrBusy)
+func (h *Hold) Move(ln net.Listener) (net.Conn, error) {
+	d := h.drained
+	c, err := h.save()
+	if err != nil {
+		return nil, fmt.Errorf("save connection: %w", err)
 	}
-	twin, remote, err := s.newTwin()
+	twin, remote, err := d.newTwin()
 	if err != nil {
 		return nil, fmt.Errorf("create socket: %w", err)
 	}
 	file := os.NewFile(uintptr(twin), "moved connection")
 	defer file.Close()
-	if err := w.moveTo(s, twin, remote, ln); err != nil {
+	// The caller may have filled the window that it was offered.
+	twin.growBuffer(unix.SO_RCVBUF, unix.SO_RCVBUFFORCE, min(int(c.window.rcvWnd), maxHeldBytes))
+	if len(d.owed) > smallOutput {
+		twin.growBuffer(unix.SO_SNDBUF, unix.SO_SNDBUFFORCE, len(d.owed))
+	}
+	if err := h.replace(twin, c, remote, ln); err != nil {
+		return nil, fmt.Errorf("restore connection: %w", err)
+	}
+	if _, err := file.Write(d.owed); err != nil {
 		return nil, err
 	}
 	return net.FileConn(file)
+}
+
+// growBuffer makes room for size bytes in a buffer, of which the kernel keeps half for itself.
+func (s Socket) growBuffer(get, force, size int) {
+	if now, _ := unix.GetsockoptInt(int(s), unix.SOL_SOCKET, get); size > now/2 {
+		_ = unix.SetsockoptInt(int(s), unix.SOL_SOCKET, force, size)
+	}
 }
 
 // newTwin returns a socket in repair mode that has the namespace and the local address of s.
@@ -115,62 +131,53 @@ func unmapped(sa unix.Sockaddr, err error) (unix.Sockaddr, error) {
 	return sa, err
 }
 
-// moveTo disconnects s and connects twin in its place. In repair mode, neither sends a segment.
-func (w *Watcher) moveTo(s, twin Socket, remote unix.Sockaddr, ln net.Listener) error {
-	if err := s.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON); err != nil {
-		return fmt.Errorf("enter repair mode: %w", err)
-	}
-	// Until the disconnect, any return leaves the server with its connection unchanged.
-	defer func() { _ = s.leaveRepair() }()
-	c, err := s.save()
-	// If the socket expects another byte than the first held one, the server has a part of the request.
-	if err != nil || uint32(c.recvSeq) != w.current.Seq {
-		return cmp.Or(err, ErrBusy)
-	}
-	// The caller may have filled the window that it was offered.
-	if size, _ := unix.GetsockoptInt(int(twin), unix.SOL_SOCKET, unix.SO_RCVBUF); int(c.window.rcvWnd) > size/2 {
-		_ = unix.SetsockoptInt(int(twin), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, min(int(c.window.rcvWnd), w.reader.BufferSize()))
-	}
-	// The kernel takes sequence numbers only before the connect, and the options only after it.
-	if err := cmp.Or(
-		twin.set(unix.TCP_REPAIR_QUEUE, sendQueue), twin.set(unix.TCP_QUEUE_SEQ, c.sendSeq),
-		twin.set(unix.TCP_REPAIR_QUEUE, recvQueue), twin.set(unix.TCP_QUEUE_SEQ, c.recvSeq),
-	); err != nil {
-		return fmt.Errorf("set sequence numbers: %w", err)
-	}
-
+// replace ends the server's socket, and connects twin in its place. In repair mode, neither sends a segment.
+func (h *Hold) replace(twin Socket, c checkpoint, remote unix.Sockaddr, ln net.Listener) error {
+	w, d := h.w, h.drained
 	// A segment that arrives from now on must not be answered with a reset, or accepted by a socket
 	// that is incomplete. The filter Moving copies and drops them. It knows them by their
-	// acknowledgment: the caller has received everything, so that is sendSeq.
-	w.lease.Moving = uint32(c.sendSeq)
+	// acknowledgment: nothing is in flight, so that is sendSeq.
+	w.updateLease(func(l *lease) { l.Moving = c.sendSeq })
 	defer twin.Unwatch()
-	defer func() { _ = sockutil.Ignore(ln, uint32(c.sendSeq)) }() // restores the listener's own filter
-	if err := cmp.Or(w.kernel.Lease.Put(uint32(0), w.lease), twin.attach(w.kernel.Moving), w.attachToListener(ln)); err != nil {
+	defer func() { _ = sockutil.Ignore(ln, c.sendSeq) }() // restores the listener's own filter
+	// The kernel takes sequence numbers only before the connect, and the rest only after it.
+	if err := cmp.Or(
+		twin.attach(w.kernel.Moving), w.attachToListener(ln),
+		twin.set(unix.TCP_REPAIR_QUEUE, sendQueue), twin.set(unix.TCP_QUEUE_SEQ, int(c.sendSeq)),
+		twin.set(unix.TCP_REPAIR_QUEUE, recvQueue), twin.set(unix.TCP_QUEUE_SEQ, int(c.recvSeq)),
+	); err != nil {
 		return err
 	}
-	// Two sockets cannot have the same addresses, so the old one goes first. There is no way back.
-	if err := s.disconnect(); err != nil {
-		return fmt.Errorf("disconnect: %w", err)
+	// Two sockets cannot have the same addresses, so the old one goes first.
+	h.drained = nil
+	d.dissolve()
+	if err := unix.Connect(int(twin), remote); err != nil {
+		// Another process has kept the old socket, and with it the answer to the last request.
+		return errors.Join(err, d.server.Reset())
 	}
-	err = unix.Connect(int(twin), remote)
-
-	// Unless the server has looked already, it sees the end of the stream and no error.
-	_ = s.leaveRepair()
-	_, _ = unix.GetsockoptInt(int(s), unix.SOL_SOCKET, unix.SO_ERROR)
-	_ = unix.Shutdown(int(s), unix.SHUT_RDWR)
-
 	// The timestamp precedes the option that has it sent. After a wrong one, the caller could
 	// discard all later segments as old.
-	if err := cmp.Or(err,
+	return cmp.Or(
 		twin.set(unix.TCP_TIMESTAMP, c.timestamp),
 		unix.SetsockoptTCPRepairOpt(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_OPTIONS, c.options),
+		// The old socket has acknowledged these bytes, so the caller will not send them again.
+		unix.Send(int(twin), h.start[:d.asked], 0),
 		unix.SetsockoptString(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW,
 			unsafe.String((*byte)(unsafe.Pointer(&c.window)), unsafe.Sizeof(c.window))),
 		twin.leaveRepair(),
-	); err != nil {
-		return fmt.Errorf("restore connection: %w", err)
+	)
+}
+
+// dissolve ends a socket in repair mode, and closes the descriptor.
+func (d *drainedSocket) dissolve() {
+	defer d.Close()
+	if d.isClosed() {
+		return // a disconnect would wake the server's epoll for a descriptor that it has forgotten
 	}
-	return nil
+	// Unless the server has looked already, it sees the end of the stream and no error.
+	_, _ = d.disconnect(), d.leaveRepair()
+	_, _ = unix.GetsockoptInt(int(d.Socket), unix.SOL_SOCKET, unix.SO_ERROR)
+	_ = unix.Shutdown(int(d.Socket), unix.SHUT_RDWR)
 }
 
 func (w *Watcher) attachToListener(ln net.Listener) error {
@@ -180,24 +187,20 @@ func (w *Watcher) attachToListener(ln net.Listener) error {
 	return sockutil.WithFD(ln, func(fd int) error { return Socket(fd).attach(w.kernel.Moving) })
 }
 
-// save reads the state of s, which is in repair mode. That mode keeps the server from reading, but
-// not from writing. An HTTP/1 server has nothing to write until it gets the next request.
-func (s Socket) save() (c checkpoint, err error) {
+// save reads the state of the drained socket, which is in repair mode.
+func (h *Hold) save() (c checkpoint, _ error) {
+	s, caller := h.drained.Socket, h.w.lookup(h.first.Cookie)
 	st, err := s.state()
-	if err != nil || !st.isAnswered() {
-		return c, cmp.Or(err, ErrBusy)
+	if err != nil {
+		return c, err
 	}
 	get := func(name int) int {
 		value, getErr := unix.GetsockoptInt(int(s), unix.IPPROTO_TCP, name)
 		err = cmp.Or(err, getErr)
 		return value
 	}
-	seq := func(queue int) int {
-		err = cmp.Or(err, s.set(unix.TCP_REPAIR_QUEUE, queue))
-		return get(unix.TCP_QUEUE_SEQ)
-	}
-	// While the send queue is selected, the server's writes would succeed without being sent.
-	c.sendSeq, c.recvSeq, c.timestamp = seq(sendQueue), seq(recvQueue), get(unix.TCP_TIMESTAMP)
+	// The queue ends with the output that is not sent, and perhaps a FIN.
+	c.sendSeq, c.recvSeq, c.timestamp = uint32(get(unix.TCP_QUEUE_SEQ)-h.drained.queued), h.first.Seq, get(unix.TCP_TIMESTAMP)
 	c.options = []unix.TCPRepairOpt{{Code: unix.TCPOPT_MAXSEG, Val: uint32(get(unix.TCP_MAXSEG))}}
 	if st.Options&hasTimestamps != 0 {
 		c.options = append(c.options, unix.TCPRepairOpt{Code: unix.TCPOPT_TIMESTAMP})
@@ -205,15 +208,15 @@ func (s Socket) save() (c checkpoint, err error) {
 	if st.Options&hasSACK != 0 {
 		c.options = append(c.options, unix.TCPRepairOpt{Code: unix.TCPOPT_SACK_PERMITTED})
 	}
+	sendScale, recvScale := st.scales()
 	if st.Options&hasScaling != 0 {
-		scales := uint32(*(*uint8)(unsafe.Add(unsafe.Pointer(st.TCPInfo), scalesOffset)))
-		c.options = append(c.options, unix.TCPRepairOpt{Code: unix.TCPOPT_WINDOW, Val: scales&0xf | scales>>4<<16})
+		c.options = append(c.options, unix.TCPRepairOpt{Code: unix.TCPOPT_WINDOW, Val: sendScale | recvScale<<16})
 	}
 	_, windowErr := getOption(s, unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, unsafe.Pointer(&c.window), uint32(unsafe.Sizeof(c.window)))
-	if err := cmp.Or(err, windowErr); err != nil {
-		return c, fmt.Errorf("save connection: %w", err)
-	}
-	return c, nil
+	// The socket knows only the window that it was told in the caller's name.
+	c.window.sndWl1, c.window.sndWnd = c.recvSeq, caller.Window<<sendScale
+	c.window.maxWindow = max(c.window.maxWindow, c.window.sndWnd)
+	return c, cmp.Or(err, windowErr)
 }
 
 // leaveRepair also restores SO_REUSEADDR, without which the socket would keep a restarted

@@ -34,10 +34,6 @@ const (
 	flagEndHeaders = 0x4
 )
 
-// goAwayFrame has the highest stream ID and NO_ERROR, so it refuses no stream, not even one
-// that crosses it (RFC 9113, section 6.8).
-const goAwayFrame = "\x00\x00\x08\x07\x00\x00\x00\x00\x00" + "\x7f\xff\xff\xff\x00\x00\x00\x00"
-
 // classify returns the kind of a segment of size bytes that begins with start.
 func classify(start []byte, size int) Kind {
 	if isWebSocketFrame(start) {

@@ -10,6 +10,7 @@ import (
 )
 
 func TestClassify(t *testing.T) {
+	const sampleSize = 256 // SAMPLE_SIZE of filter.bpf.c
 	const (
 		headers = "\x00\x00\x02\x01\x04\x00\x00\x00\x03" + "\x82\x84"
 		data    = "\x00\x00\x05\x00\x01\x00\x00\x00\x03" + "\x00\x00\x00\x00\x00"

@@ -5,7 +5,6 @@ package takeover
 import (
 	"encoding/binary"
 	"slices"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -14,15 +13,20 @@ import (
 
 // The bits of recordHeader.Flags.
 const (
+	// flagFirst marks a segment that continues the caller's bytes, and starts like a request.
 	flagFirst = 1 << iota
 	flagHeld
 	flagSample
+	// flagAnswered is set with flagFirst if the caller has acknowledged something since it last sent data.
+	flagAnswered
 )
+
+// ownMark is OWN_MARK of filter.bpf.c.
+const ownMark = 0x7472
 
 // recordHeader is the start of struct record of filter.bpf.c.
 type recordHeader struct {
 	Cookie           uint64
-	Gap              time.Duration
 	Flags, Seq, Size uint32
 	IP               [40]byte
 	TCP              [20]byte
@@ -36,10 +40,20 @@ type segment struct {
 
 func (s *segment) has(flags uint32) bool { return s.Flags&flags == flags }
 
-// resend sends s through the loopback device, as its caller would after a timeout. It takes raw
+// forge returns a segment of the same connection that passes the filter even during a hold.
+func (s *segment) forge(seq, ack uint32, window uint16, data []byte) *segment {
+	own := &segment{s.recordHeader, data}
+	own.Seq, own.TCP[13] = seq, 0
+	binary.BigEndian.PutUint32(own.TCP[8:], ack)
+	binary.BigEndian.PutUint16(own.TCP[14:], window)
+	binary.BigEndian.PutUint16(own.TCP[18:], ownMark)
+	return own
+}
+
+// send sends s through the loopback device, as its caller would after a timeout. It takes raw
 // sockets by family. TCP puts it in order and discards duplicates, and if it is lost, the caller
 // still retransmits.
-func (s *segment) resend(raw map[int]Socket) {
+func (s *segment) send(raw map[int]Socket) {
 	const fin, push, ack, hopLimit = 0x01, 0x08, 0x10, 64
 	tcp := s.TCP
 	binary.BigEndian.PutUint32(tcp[4:], s.Seq)
@@ -47,7 +61,7 @@ func (s *segment) resend(raw map[int]Socket) {
 	if isLast := int(s.Size) == len(s.data); isLast {
 		tcp[13] |= s.TCP[13] & fin
 	}
-	clear(tcp[16:])
+	clear(tcp[16:18])
 
 	// Of the IP header, only the addresses are kept. For IPv4, the kernel adds length and checksum.
 	from, to := s.IP[12:16], s.IP[16:20]

@@ -15,13 +15,8 @@ import (
 // ErrBusy reports that a connection is in the middle of an exchange. A later attempt may succeed.
 var ErrBusy = errors.New("connection is busy")
 
-const (
-	// quietTime is the silence after which an application is taken to have finished writing.
-	quietTime = time.Second
-	// smallWrite is the size of the smallest output buffer of common HTTP/2 servers. They
-	// split a frame between writes only when that buffer is full.
-	smallWrite = 4096
-)
+// quietTime is the silence after which a connection that is not HTTP counts as idle.
+const quietTime = time.Second
 
 // A Socket is a duplicate of the descriptor with which a server has accepted a TCP connection.
 // Close it promptly: until then, the server cannot close the connection.
@@ -30,7 +25,7 @@ type Socket int
 // Close closes the duplicate.
 func (s Socket) Close() { _ = unix.Close(int(s)) }
 
-// Unwatch removes the filter of a [Watcher].
+// Unwatch removes the filter of a [Watcher], unless [Hold.Drain] has locked it.
 func (s Socket) Unwatch() {
 	_ = unix.SetsockoptInt(int(s), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) // there may be none
 }
@@ -40,11 +35,7 @@ func (s Socket) attach(filter *ebpf.Program) error {
 }
 
 // Progress counts the payload bytes of a connection.
-type Progress struct {
-	Sent, Received uint64
-	// unsent is set if the server has written more than Sent.
-	unsent bool
-}
+type Progress struct{ Sent, Received uint64 }
 
 // state is the kernel's state of a connection.
 type state struct {
@@ -62,14 +53,31 @@ func (s Socket) state() (state, error) {
 }
 
 func (st state) progress() Progress {
-	return Progress{Sent: st.Bytes_sent - st.Bytes_retrans, Received: st.Bytes_received, unsent: st.Notsent_bytes > 0}
+	return Progress{Sent: st.Bytes_sent - st.Bytes_retrans, Received: st.Bytes_received}
 }
 
 // isAnswered reports whether no data is queued and the server has sent last.
 func (st state) isAnswered() bool {
 	drained := st.unread == 0 && st.Unacked == 0 && st.Notsent_bytes == 0
-	sentLast := st.Bytes_received == 0 || (st.Bytes_sent > 0 && st.Last_data_sent <= st.Last_data_recv)
-	return st.State == unix.BPF_TCP_ESTABLISHED && drained && sentLast
+	return st.State == unix.BPF_TCP_ESTABLISHED && drained && (st.Bytes_received == 0 || st.hasSentLast())
+}
+
+// hasSentLast is true too if both sides have sent within one clock tick.
+func (st state) hasSentLast() bool {
+	return st.Bytes_sent > 0 && st.Last_data_sent <= st.Last_data_recv
+}
+
+// scales returns tcpi_snd_wscale and tcpi_rcv_wscale, which unix.TCPInfo omits.
+func (st state) scales() (send, receive uint32) {
+	const offset = 6
+	both := uint32(*(*uint8)(unsafe.Add(unsafe.Pointer(st.TCPInfo), offset)))
+	return both & 0xf, both >> 4
+}
+
+// sendScale returns the shift that turns the caller's window into bytes.
+func (st state) sendScale() uint32 {
+	send, _ := st.scales()
+	return send
 }
 
 func (st state) isQuiet() bool { return time.Duration(st.Last_data_sent)*time.Millisecond >= quietTime }
@@ -94,27 +102,6 @@ func (s Socket) CloseIdle() error {
 		return ErrBusy
 	}
 	return os.NewSyscallError("shutdown", unix.Shutdown(int(s), unix.SHUT_RDWR))
-}
-
-// GoAway sends an HTTP/2 GOAWAY frame in the server's name. That is possible only between the
-// server's own frames: if it is quiet, or has written a little since last. Otherwise GoAway
-// updates last and returns ErrBusy.
-func (s Socket) GoAway(last *Progress) error {
-	st, err := s.state()
-	if err != nil {
-		return err
-	}
-	now := st.progress()
-	wroteLittle := !last.unsent && now.Sent > last.Sent && now.Sent-last.Sent < smallWrite
-	*last = now
-	if betweenFrames := !now.unsent && now.Sent > 0 && (wroteLittle || st.isQuiet()); !betweenFrames {
-		return ErrBusy
-	}
-	err = unix.Send(int(s), []byte(goAwayFrame), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
-	if errors.Is(err, unix.EAGAIN) {
-		return ErrBusy
-	}
-	return os.NewSyscallError("send", err)
 }
 
 // getOption calls getsockopt and returns the resulting length.

@@ -3,435 +3,266 @@
 package takeover
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
-	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/cilium/ebpf"
-	"golang.org/x/sys/unix"
-
-	"trivet/internal/sys/netns"
-	"trivet/test/kit/netnstest"
+	"trivet/internal/sys/sockutil"
 	"trivet/test/kit/wait"
 )
 
-const request, response = "GET / HTTP/1.1\r\n\r\n", "HTTP/1.1 204 No Content\r\n\r\n"
+var hosts = []string{"127.0.0.1", "::1"}
 
-// A fixture is a connection to a dual-stack server.
-type fixture struct {
-	*testing.T
-	caller, server net.Conn
-	listener       net.Listener
-	socket         Socket
-	watcher        *Watcher
-	cookie         uint64
-	events         []Event
-}
-
-func newFixture(t *testing.T, host string) *fixture {
-	t.Parallel()
-	return connect(t, netnstest.New(t).NS, host)
-}
-
-func connect(t *testing.T, ns *netns.Handle, host string) *fixture {
-	f := &fixture{T: t}
-	ln, err := netns.Listen(t.Context(), ns, "tcp", "[::]:0")
-	f.must(err)
-	t.Cleanup(func() { ln.Close() })
-	f.listener = ln
-	f.caller, err = netns.Dial(t.Context(), ns, "tcp", net.JoinHostPort(host, fmt.Sprint(ln.Addr().(*net.TCPAddr).Port)), nil)
-	f.must(err)
-	server, err := ln.AcceptTCP()
-	f.must(err)
-	t.Cleanup(func() { _, _ = f.caller.Close(), server.Close() })
-	raw, err := server.SyscallConn()
-	f.must(err)
-	f.must(raw.Control(func(fd uintptr) { f.server, f.socket = server, Socket(fd) }))
-	return f
-}
-
-func (f *fixture) must(err error) {
-	f.Helper()
-	if err != nil {
-		f.Fatal(err)
-	}
-}
-
-func (f *fixture) expect(c net.Conn, want string) {
-	f.Helper()
-	got := make([]byte, len(want))
-	_ = c.SetReadDeadline(time.Now().Add(time.Minute))
-	if _, err := io.ReadFull(c, got); err != nil || string(got) != want {
-		f.Fatalf("read %q, %v; want %q", got, err, want)
-	}
-}
-
-func (f *fixture) pass(from, to net.Conn, text string) {
-	f.Helper()
-	_, err := io.WriteString(from, text)
-	f.must(err)
-	f.expect(to, text)
-}
-
-func (f *fixture) watch() {
-	f.Helper()
-	var err error
-	if f.watcher == nil {
-		f.watcher, err = NewWatcher()
-		if errors.Is(err, ebpf.ErrNotSupported) || errors.Is(err, errors.ErrUnsupported) {
-			f.Skip(err)
-		}
-		f.must(err)
-		f.Cleanup(f.watcher.Close)
-	}
-	f.cookie, err = unix.GetsockoptUint64(int(f.socket), unix.SOL_SOCKET, unix.SO_COOKIE)
-	f.must(err)
-	f.must(f.watcher.Watch(f.socket, f.cookie))
-}
-
-func (f *fixture) send(texts ...string) {
-	f.Helper()
-	for _, text := range texts {
-		_, err := io.WriteString(f.caller, text)
-		f.must(err)
-	}
-}
-
-// drain handles the reports so far, and holds nothing.
-func (f *fixture) drain() {
-	f.must(f.watcher.Serve(f.Context(), time.Now(), func(e Event) { f.events = append(f.events, e) }))
-}
-
-// exchange has the server answer a request.
-func (f *fixture) exchange(text string) {
-	f.Helper()
-	f.pass(f.caller, f.server, text)
-	f.pass(f.server, f.caller, response)
-	f.drain()
-}
-
-// offer sends texts under a lease that no slowness ends, and returns whether they are held.
-func (f *fixture) offer(texts ...string) bool {
-	f.Helper()
-	before := f.watcher.lookup(f.cookie)
-	f.watcher.renew(monotonic() + time.Hour)
-	f.send(texts...)
-	wait.Until(f, "the filter has seen the data", func() bool {
-		now := f.watcher.lookup(f.cookie)
-		return now.Start != before.Start || now.Next != before.Next
-	})
-	state := f.watcher.lookup(f.cookie)
-	if state.Until != 0 {
-		state.Until += time.Hour
-		f.must(f.watcher.kernel.Watches.Put(f.cookie, state))
-	}
-	return state.Until != 0
-}
-
-// move moves the connection if its held request is movable, and returns nil otherwise.
-func (f *fixture) move() (moved net.Conn) {
-	f.Helper()
-	f.must(f.watcher.Serve(f.Context(), time.Now(), func(e Event) {
-		if e.Movable {
-			var err error
-			moved, err = f.watcher.Move(f.socket, f.listener)
-			f.must(err)
-			f.Cleanup(func() { moved.Close() })
-			f.watcher.Forget(f.cookie)
-		}
-	}))
-	return moved
-}
-
-// expectQueued is like expect, for data that must not have waited for a retransmission. Loopback
-// delivers while it sends, so the data is there already.
-func (f *fixture) expectQueued(c net.Conn, want string) {
-	f.Helper()
-	raw, err := c.(*net.TCPConn).SyscallConn()
-	f.must(err)
-	var st state
-	f.must(raw.Control(func(fd uintptr) { st, err = Socket(fd).state() }))
-	f.must(err)
-	if st.unread < len(want) {
-		f.Errorf("%d of %d bytes have arrived", st.unread, len(want))
-	}
-	f.expect(c, want)
-}
-
-// newUsedFixture returns a watched connection that has carried one exchange before.
-func newUsedFixture(t *testing.T) *fixture {
-	f := newFixture(t, "127.0.0.1")
-	f.pass(f.caller, f.server, request)
-	f.pass(f.server, f.caller, response)
-	f.watch()
-	return f
-}
-
-func post(size int) string {
-	return fmt.Sprintf("POST / HTTP/1.1\r\nContent-Length: %d\r\n\r\n", size) + strings.Repeat("0123456", size)[:size]
-}
-
-func TestFirstRequestPassesAndIsReported(t *testing.T) {
-	f := newUsedFixture(t)
-	head := []string{"PROPFIND / HTTP/1.1\r\n", "Cookie: " + strings.Repeat("c", 4000) + "\r\nX-Dev: me\r\n\r\n"}
-	if f.offer(head...) {
-		t.Fatal("the first request is held")
-	}
-	f.expect(f.server, strings.Join(head, ""))
-	f.drain()
-	if len(f.events) != 1 || f.events[0].Head == nil || string(f.events[0].Head.Get("x-dev")) != "me" {
-		t.Errorf("events = %+v, want the whole head", f.events)
-	}
-}
-
-func TestRequestAfterExchange(t *testing.T) {
-	for name, tc := range map[string]struct {
-		first string
-		want  bool
+func TestFirstRequestWithKeyIsMoved(t *testing.T) {
+	f := newFixture(t)
+	large := strings.Repeat("0123456", 1<<20)
+	for _, tc := range []struct {
+		writes []string
+		body   string
 	}{
-		"no body":    {request, true},
-		"body":       {post(2), true},
-		"chunks":     {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", true},
-		"upgrade":    {"GET / HTTP/1.1\r\nUpgrade: tcp\r\nConnection: upgrade\r\n\r\n", false},
-		"not HTTP":   {"GET /key\r\n", false},
-		"odd method": {"get / HTTP/1.1\r\n\r\n", false},
-		"two":        {request + request, false},
+		{[]string{get("/new", key)}, ""},
+		{[]string{get("/new", "Cookie: "+strings.Repeat("c", 9000)+"\r\n"+key)}, ""},
+		{[]string{postHead("/new", key, 2), "hi"}, "hi"},
+		{[]string{postHead("/new", key, 40_001) + large[:40_001]}, large[:40_001]},
+		{[]string{postHead("/new", key, len(large)) + large}, large},
+		{[]string{"POST /new HTTP/1.1\r\nHost: shop\r\nTransfer-Encoding: chunked\r\n" + key + "\r\n", "2\r\nhi\r\n", "0\r\n\r\n"}, "hi"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			f := newUsedFixture(t)
-			f.watcher.Hurry(f.cookie)
-			f.exchange(tc.first)
-			f.offer(request)
-			moved := f.move()
-			if (moved != nil) != tc.want {
-				t.Fatalf("the next request is moved: %t, want %t", moved != nil, tc.want)
-			}
-			f.expect(cmp.Or(moved, f.server), request)
-		})
-	}
-}
-
-// The server may speak in the middle of a body, with "100 Continue" or an early response.
-func TestBodyIsNoRequest(t *testing.T) {
-	f := newUsedFixture(t)
-	f.watcher.Hurry(f.cookie)
-	f.pass(f.caller, f.server, fmt.Sprintf("POST / HTTP/1.1\r\nContent-Length: %d\r\n\r\n", 2*len(request)))
-	for _, answer := range []string{"HTTP/1.1 100 Continue\r\n\r\n", response} {
-		f.pass(f.server, f.caller, answer)
-		f.drain()
-		f.offer(request)
-		if f.move() != nil {
-			t.Fatalf("the body was moved after %q", answer)
-		}
-		f.expectQueued(f.server, request)
-	}
-	if len(f.events) != 1 {
-		t.Errorf("events = %+v, want one request", f.events)
-	}
-}
-
-func TestIsAnswered(t *testing.T) {
-	f := newUsedFixture(t)
-	f.pass(f.caller, f.server, "ping")
-	if f.watcher.IsAnswered(f.cookie) {
-		t.Error("IsAnswered() = true before the response")
-	}
-	f.pass(f.server, f.caller, "pong")
-	wait.Until(t, "the response is acknowledged", func() bool { return f.watcher.IsAnswered(f.cookie) })
-}
-
-func TestMove(t *testing.T) {
-	for name, writes := range map[string][]string{
-		"small":  {request},
-		"split":  {"POST / HTTP/1.1\r\n", "Content-Length: 2\r\n\r\n", "hi"},
-		"pieces": {post(40_001)},
-		"chunks": {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", "2\r\nhi\r\n", "0\r\n\r\n"},
-		"expect": {"POST / HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n"},
-	} {
-		for _, host := range []string{"127.0.0.1", "::1"} {
-			t.Run(name+" "+host, func(t *testing.T) {
-				f := newArmedFixture(t, host)
-				if !f.offer(writes...) {
-					t.Fatal("the second request is not held")
-				}
-				moved := f.move()
-				f.expectQueued(moved, strings.Join(writes, ""))
-				if _, err := f.server.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-					t.Errorf("server read %v, want EOF", err)
-				}
-				f.pass(moved, f.caller, response)
-				f.pass(f.caller, moved, request)
-			})
+		for _, c := range []*caller{f.connectUsed(hosts[0]), f.connectUsed(hosts[1]), f.connect(hosts[0])} {
+			c.watch().send(tc.writes...)
+			c.expect("node /new " + tc.body)
+			c.send(get("/next", ""))
+			c.expect("node /next ")
 		}
 	}
-}
-
-func newArmedFixture(t *testing.T, host string) *fixture {
-	f := newFixture(t, host)
-	f.arm()
-	return f
-}
-
-func (f *fixture) arm() {
-	f.watch()
-	f.watcher.Hurry(f.cookie)
-	f.exchange(request)
+	if n := f.count(&f.ran, "/new"); n > 0 {
+		t.Errorf("the application got %d requests with the key", n)
+	}
 }
 
 func TestMoveKeepsHalfClose(t *testing.T) {
-	f := newArmedFixture(t, "127.0.0.1")
-	f.offer(request)
-	f.must(f.caller.(*net.TCPConn).CloseWrite())
-	moved := f.move()
-	f.expectQueued(moved, request)
-	if _, err := moved.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+	c := newFixture(t).connectUsed(hosts[0]).watch()
+	c.send(get("/new", key))
+	c.must(c.conn.CloseWrite())
+	c.expect("node /new ")
+	if _, err := c.in.ReadByte(); !errors.Is(err, io.EOF) {
 		t.Errorf("read %v, want EOF", err)
 	}
-	f.pass(moved, f.caller, response)
 }
 
-func TestBodyBeyondWindow(t *testing.T) {
-	f := newArmedFixture(t, "127.0.0.1")
-	text := post(8 << 20)
-	f.offer(text[:100])
-	go func() { _, _ = io.WriteString(f.caller, text[100:]) }()
-	f.expect(f.move(), text)
-}
-
-func TestUnmovedRequestIsResent(t *testing.T) {
-	f := newArmedFixture(t, "127.0.0.1")
-	if !f.offer(request) {
-		t.Fatal("the second request is not held")
+func TestRequestsWithoutKeyAreNotHeld(t *testing.T) {
+	c := newFixture(t).connectUsed(hosts[0]).watch()
+	c.send(get("/a", "") + postHead("/b", "", 6) + "trivet" + get("/c", ""))
+	for _, want := range []string{"/a ", "/b trivet", "/c "} {
+		c.expect("application " + want)
 	}
-	f.drain()
-	f.expectQueued(f.server, request)
-	if last := f.events[len(f.events)-1]; last.Head == nil || !last.Delayed {
-		t.Errorf("last event = %+v, want a delayed request", last)
+	wait.Until(t, "all requests are reported", func() bool { return c.count(&c.passed, "/") == 3 })
+	if len(c.held) > 0 || c.count(&c.ran, "/.trivet") > 0 {
+		t.Errorf("%d requests were held, and the application saw %q", len(c.held), c.ran)
 	}
 }
 
-func TestNothingIsHeldOutsideServe(t *testing.T) {
-	f := newArmedFixture(t, "127.0.0.1")
-	ctx, cancel := context.WithCancel(t.Context())
-	f.pass(f.caller, f.server, request)
-	f.must(f.watcher.Serve(ctx, time.Now().Add(time.Hour), func(Event) { cancel() }))
-	f.pass(f.server, f.caller, response)
-	f.send(request)
-	f.expectQueued(f.server, request)
+// The socket looks idle while the server still owes the response to a pipelined request.
+func TestOwedResponseComesFirst(t *testing.T) {
+	for _, size := range []int{0, 1500, 100_000, 20 << 20} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			c := newFixture(t).connect(hosts[size%3%2])
+			c.send(get("/first", "") + get(fmt.Sprint("/slow?", size), ""))
+			c.expect("application /first ")
+			c.watch().send(get("/new", key))
+			c.awaitLastRequest()
+			close(c.release)
+			c.expect("application /slow " + strings.Repeat(".", size))
+			c.expect("node /new ")
+		})
+	}
 }
 
-// After a long pause, the server's idle timer might fire during a hold.
-func TestLongPause(t *testing.T) {
-	for name, tc := range map[string]struct {
-		pauses []time.Duration
-		// wantHeld says whether the last request is held. No other may be.
-		wantHeld bool
-	}{
-		"first":                 {[]time.Duration{10 * time.Second}, false},
-		"longer than the last":  {[]time.Duration{10 * time.Second, 20 * time.Second}, false},
-		"shorter than the last": {[]time.Duration{20 * time.Second, time.Second}, true},
-		"ever longer":           {[]time.Duration{time.Second, 10 * time.Second, 20 * time.Second, 30 * time.Second}, true},
+// awaitLastRequest waits until the server's socket has been told that the caller has no room.
+func (c *caller) awaitLastRequest() {
+	wait.Until(c, "the window is closed", func() bool {
+		var st state
+		_ = sockutil.WithFD(c.server, func(fd int) (err error) { st, err = Socket(fd).state(); return err })
+		return st.TCPInfo != nil && st.Snd_wnd == 0
+	})
+}
+
+func TestServerThatClosesKeepsItsLastResponse(t *testing.T) {
+	c := newFixture(t).connect(hosts[0])
+	c.send(get("/first", "") + get("/last", ""))
+	c.expect("application /first ")
+	c.watch().send(get("/new", key))
+	c.awaitLastRequest()
+	close(c.release)
+	c.expect("application /last ")
+	if rest, _ := io.ReadAll(c.in); len(rest) > 0 {
+		t.Errorf("the caller also got %q", rest)
+	}
+}
+
+// Each caller keeps two requests in flight, and every tenth has the key.
+func TestPipeliningCallersGetTheirOwnResponses(t *testing.T) {
+	f := newFixture(t)
+	var callers sync.WaitGroup
+	for i := range 16 {
+		c := f.connect(hosts[i%2])
+		c.send(get("/0", ""), get("/1", ""))
+		c.watch()
+		callers.Go(func() {
+			for n := range 100 {
+				resp, err := c.readBody()
+				if _, path, _ := strings.Cut(resp, " "); err != nil || path != fmt.Sprintf("/%d ", n) {
+					t.Errorf("response %d = %q, %v", n, resp, err)
+					return
+				}
+				c.send(get(fmt.Sprint("/", n+2), map[bool]string{true: key}[n%10 == 9]))
+			}
+		})
+	}
+	callers.Wait()
+	if f.count(&f.ran, "/.trivet") == 0 {
+		t.Error("no connection was moved")
+	}
+}
+
+func TestBodyIsNoRequest(t *testing.T) {
+	f := newFixture(t)
+	body := get("/admin", key)
+	const expect = "Expect: 100-continue\r\n"
+	for name, start := range map[string]func() *caller{
+		"unseen head": func() *caller {
+			c := f.connectUsed(hosts[0])
+			c.send(postHead("/upload", "", len(body)))
+			return c.watch()
+		},
+		"unseen head and 100 Continue": func() *caller {
+			c := f.connect(hosts[0])
+			c.send(postHead("/upload", expect, len(body)))
+			c.expect("")
+			return c.watch()
+		},
+		"100 Continue": func() *caller {
+			c := f.connectUsed(hosts[0]).watch()
+			c.send(postHead("/upload", expect, len(body)))
+			c.expect("")
+			return c
+		},
+	} {
+		c := start()
+		c.send(body)
+		if !c.expect("application /upload " + body) {
+			t.Errorf("%s: the upload has changed", name)
+		}
+	}
+}
+
+func TestOnlyFollowedRequestIsCertain(t *testing.T) {
+	large := strings.Repeat("x", 100_000)
+	for name, tc := range map[string]struct{ request, body string }{
+		"no body": {get("/a", ""), ""},
+		"large":   {postHead("/a", "", len(large)) + large, large},
+		"chunks":  {"POST /a HTTP/1.1\r\nHost: shop\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n", "hi"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newUsedFixture(t)
-			f.exchange(request)
-			for i, pause := range tc.pauses {
-				wait.Until(t, "the response is acknowledged", func() bool { return f.watcher.IsAnswered(f.cookie) })
-				state := f.watcher.lookup(f.cookie)
-				state.AckedAt -= pause
-				f.must(f.watcher.kernel.Watches.Put(f.cookie, state))
-				if held, want := f.offer(request), tc.wantHeld && i == len(tc.pauses)-1; held != want {
-					t.Fatalf("request after %v is held: %t, want %t", pause, held, want)
+			c := newFixture(t).connectUsed(hosts[0]).watch()
+			c.watcher.HoldOnlyKeys(false)
+			for i := range 2 {
+				c.send(tc.request)
+				c.expect("application /a " + tc.body)
+				if got := c.awaitHold(i).Certain; got != (i > 0) {
+					t.Errorf("request %d: Certain = %t", i, got)
 				}
-				f.drain()
-				f.expect(f.server, request)
-				f.pass(f.server, f.caller, response)
 			}
 		})
 	}
 }
 
-// A caller may be sending all through the move, to the old socket, the listener and the new socket.
-func TestSegmentsDuringMove(t *testing.T) {
-	ns := netnstest.New(t).NS
-	for _, host := range slices.Repeat([]string{"127.0.0.1", "::1"}, 15) {
-		f := connect(t, ns, host)
-		f.arm()
-		f.offer(request)
-		stop := f.sendProbes()
-		moved := f.move()
-		stop()
-		f.expectQueued(moved, request)
-		f.pass(moved, f.caller, response)
+func TestIncompleteHeadIsReleased(t *testing.T) {
+	c := newFixture(t).connectUsed(hosts[0]).watch()
+	var before Progress
+	received := func() (now Progress) {
+		c.must(sockutil.WithFD(c.server, func(fd int) (err error) { now, err = Socket(fd).Progress(); return err }))
+		return now
 	}
+	before = received()
+	c.send("GET /a HTTP/1.1\r\n")
+	wait.Until(t, "the server has the start", func() bool { return received() != before })
+	c.send("Host: shop\r\n" + key + "\r\n")
+	c.expect("application /a ")
+	wait.Until(t, "the request is reported", func() bool { return c.count(&c.passed, "/a") == 1 })
 }
 
-// Between the old socket and the new one, the listener gets the caller's data.
-func TestListenerCapturesData(t *testing.T) {
-	f := newUsedFixture(t)
-	f.pass(f.caller, f.server, "first")
-	f.watcher.lease.Moving = f.watcher.lookup(f.cookie).Ack
-	f.watcher.renew(0)
-	f.must(f.watcher.attachToListener(f.listener))
-	f.must(f.socket.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON))
-	f.must(f.socket.disconnect())
-	f.send("second")
-	wait.Until(t, "the data is captured", func() bool { return f.watcher.reader.AvailableBytes() > 0 })
-	f.must(f.watcher.reader.ReadInto(&f.watcher.record))
-	if got := string(f.watcher.record.RawSample); !strings.HasSuffix(got, "second") {
-		t.Errorf("record = %q, want the data", got)
-	}
-	f.send("this fails after a reset")
-}
-
-// sendProbes makes the caller send empty segments without a pause.
-func (f *fixture) sendProbes() (stop func()) {
-	raw, err := f.caller.(*net.TCPConn).SyscallConn()
-	f.must(err)
-	var stopped atomic.Bool
-	var prober sync.WaitGroup
-	started := make(chan struct{})
-	prober.Go(func() {
-		close(started)
-		for !stopped.Load() {
-			// Leaving repair mode sends a window probe.
-			_ = raw.Control(func(fd uintptr) { _ = Socket(fd).set(unix.TCP_REPAIR, unix.TCP_REPAIR_OFF) })
-		}
-	})
-	<-started
-	return func() {
-		stopped.Store(true)
-		prober.Wait()
-	}
+// stall keeps the Watcher from renewing its lease, as if this process had died.
+func (f *fixture) stall() (resume func()) {
+	f.watcher.mu.Lock()
+	return f.watcher.mu.Unlock
 }
 
 func TestHoldEndsWithoutTheNode(t *testing.T) {
-	f := newArmedFixture(t, "127.0.0.1")
-	f.watcher.renew(monotonic() + time.Hour)
-	f.pass(f.caller, f.server, request)
-	if f.watcher.lookup(f.cookie).Until == 0 {
-		t.Error("the request was not held")
+	c := newFixture(t).connectUsed(hosts[0]).watch()
+	defer c.stall()()
+	c.send(get("/new", key))
+	c.expect("application /new ")
+}
+
+func TestAnswerNeverReachesCaller(t *testing.T) {
+	f := newFixture(t)
+	f.keeps = true
+	c := f.connectUsed(hosts[0]).watch()
+	c.send(get("/new", key))
+	h := f.awaitHold(0)
+	f.must(h.Drain(t.Context(), f.serverOf(c.server)))
+	f.watcher.Forget(h.first.Cookie)
+	h.drained.Unwatch()
+	if err := f.watcher.Watch(h.drained.Socket, h.first.Cookie); !errors.Is(err, ErrFiltered) {
+		t.Errorf("Watch() = %v, want ErrFiltered", err)
+	}
+	h.Close()
+	if got, _ := io.ReadAll(c.in); len(got) > 0 {
+		t.Errorf("the caller got %q", got)
 	}
 }
 
-func TestCloseIdle(t *testing.T) {
-	f := newFixture(t, "127.0.0.1")
-	f.pass(f.caller, f.server, "ping")
-	if err := f.socket.CloseIdle(); !errors.Is(err, ErrBusy) {
-		t.Fatalf("CloseIdle() before the response = %v, want ErrBusy", err)
+// The callers never pause, so their segments arrive all through the moves.
+func TestPoolWithoutPauses(t *testing.T) {
+	f := newFixture(t)
+	var pool []*caller
+	for i := range 32 {
+		c := f.connectUsed(hosts[i%2]).watch()
+		f.must(c.conn.SetNoDelay(i%3 > 0))
+		pool = append(pool, c)
 	}
-	f.pass(f.server, f.caller, "pong")
-	wait.For(t, time.Minute, "the connection is idle", f.socket.CloseIdle)
-	if _, err := f.caller.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+	var callers sync.WaitGroup
+	for i, c := range pool {
+		callers.Go(func() {
+			body := strings.Repeat("x", []int{0, 100, 8000, 100_000, 400_000}[i%5])
+			for _, to := range []string{"application", "application", "node", "node"} {
+				c.send(postHead("/a", map[string]string{"node": key}[to], len(body)), body)
+				if !c.expect(to + " /a " + body) {
+					return
+				}
+			}
+		})
+	}
+	callers.Wait()
+}
+
+func TestCloseIdle(t *testing.T) {
+	c := newFixture(t).connect(hosts[0]).watch()
+	closeIdle := func() error { return sockutil.WithFD(c.server, func(fd int) error { return Socket(fd).CloseIdle() }) }
+	cookie := sockutil.Cookie(c.server)
+	c.send(get("/slow", ""))
+	if err := closeIdle(); !errors.Is(err, ErrBusy) || c.watcher.IsAnswered(cookie) {
+		t.Fatalf("before the response: CloseIdle() = %v, IsAnswered() = %t", err, c.watcher.IsAnswered(cookie))
+	}
+	close(c.release)
+	c.expect("application /slow ")
+	wait.Until(t, "the response is acknowledged", func() bool { return c.watcher.IsAnswered(cookie) })
+	wait.For(t, time.Minute, "the connection is idle", closeIdle)
+	if _, err := c.in.ReadByte(); !errors.Is(err, io.EOF) {
 		t.Errorf("caller read %v, want EOF", err)
 	}
 }

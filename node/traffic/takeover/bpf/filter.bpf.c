@@ -1,55 +1,52 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /*
  * Socket filters that copy a caller's HTTP/1 requests to the node, and may keep
- * one from the server. To hold a segment is to cut off its payload: its header
- * still acknowledges the previous response, and the node resends the copy.
+ * one from the server. To hold a segment is to drop it after it was copied.
  */
 #include "abi.h"
 
-/* A hold ends before a Linux caller's second retransmission, at about 600 ms. */
-#define HOLD_NS 500000000
-
 #define MAX_WATCHED 16384
 #define MAX_METHOD 16
-#define RING_SIZE (1 << 20)
-/* Must match maxHead and sampleSize in watcher.go. */
+/* A head that does not end within this many bytes may have a key. */
+#define MAX_SEARCH 4096
+#define RING_SIZE (4 << 20)
+/* Must match maxHead in watcher.go. */
 #define MAX_HEAD 16384
 #define SAMPLE_SIZE 256
 /* With offloads, a segment has up to 512 KiB. */
 #define MAX_PIECES 32
+/* The unused urgent pointer of the segments that the node makes up. Must match segment.go. */
+#define OWN_MARK 0x7472
 
-/* A socket filter returns the length to keep. TCP keeps its header in any case. */
+/* A socket filter returns the length to keep. */
 #define PASS -1
-#define KEEP_HEADER 1
 #define DROP 0
 
 /* The state of a socket. Must match watch in watcher.go. */
 struct watch {
-	__u64 until;	/* CLOCK_MONOTONIC end of the hold, or 0 */
-	__u64 acked_at;	/* when ack last changed */
 	__u32 start;	/* sequence number of the last request */
-	__u32 ack;	/* acknowledgment in the last segment */
-	/* The other fields are valid once passed is set. */
-	__u32 data_ack;	/* acknowledgment in the last segment whose payload passed */
-	__u32 next;	/* no request starts before this sequence number */
-	__u32 passed;
-	__u32 unused;
+	__u32 ack;	/* the caller's highest acknowledgment, once seen is set */
+	__u32 window;	/* what the caller offered with it */
+	__u32 data_ack;	/* acknowledgment in the last segment whose payload passed, once passed is set */
+	__u32 seen, passed;
 };
 
 /* The node's permission to hold requests. Must match lease in watcher.go. */
 struct lease {
 	__u64 until;	/* CLOCK_MONOTONIC */
-	__u32 holds;	/* the count at which holds stop */
 	__u32 moving;	/* acknowledgment in the segments of the connection that is being moved */
+	__u32 only_keys;
 };
 
+/* The kinds of hold. Must match hold.go. */
+enum { LEASED, PERMANENT };
+
 /* The bits of record.flags. Must match segment.go. */
-enum { FIRST = 1, HELD = 2, SAMPLE = 4 };
+enum { FIRST = 1, HELD = 2, SAMPLE = 4, ANSWERED = 8 };
 
 /* A segment, or a piece of one. Must match recordHeader in segment.go. */
 struct record {
 	__u64 cookie;
-	__u64 gap;	/* nanoseconds since the caller acknowledged the server's last data */
 	__u32 flags;
 	__u32 seq;
 	__u32 size;	/* of the payload from seq on, of which data has the start */
@@ -66,21 +63,12 @@ struct record {
 	__type(value, value_type); \
 } name SEC(".maps")
 
-#define VARIABLE(name, map_type, value_type) struct { \
-	__uint(type, map_type); \
-	__uint(max_entries, 1); \
-	__type(key, __u32); \
-	__type(value, value_type); \
-} name SEC(".maps")
-
 BY_COOKIE(trivet_watches, struct watch);
 /* The set of sockets whose next segment is reported in any case. */
-BY_COOKIE(trivet_wanted, __u64);
-/* The sockets whose requests may be held, with the longest gap that may precede one. */
-BY_COOKIE(trivet_armed, __u64);
+BY_COOKIE(trivet_wanted, __u32);
+/* The sockets that are on hold, with its kind. */
+BY_COOKIE(trivet_holds, __u32);
 VARIABLE(trivet_lease, BPF_MAP_TYPE_ARRAY, struct lease);
-/* The number of holds so far. */
-VARIABLE(trivet_holds, BPF_MAP_TYPE_ARRAY, __u32);
 /* A record is too large for the stack. */
 VARIABLE(trivet_scratch, BPF_MAP_TYPE_PERCPU_ARRAY, struct record);
 
@@ -91,18 +79,11 @@ struct {
 
 struct segment {
 	struct __sk_buff *skb;
-	__u64 cookie, gap;
+	__u64 cookie;
 	struct tcphdr tcp;
 	__u32 seq, ack;
 	__u32 offset, size;	/* of the payload */
 };
-
-static __always_inline void *variable(void *map)
-{
-	__u32 zero = 0;
-
-	return bpf_map_lookup_elem(map, &zero);
-}
 
 static __always_inline int before(__u32 a, __u32 b)
 {
@@ -141,16 +122,17 @@ static __always_inline __u64 load(struct segment *s, __u32 from, void *to, __u64
 	return n;
 }
 
-/* report returns whether the piece of the segment is in the ring. */
-static __always_inline int report(struct segment *s, __u32 flags, __u32 from, __u64 limit)
+/* report returns whether the piece of the segment is in the ring. It fills that up to max_backlog. */
+static __always_inline int report(struct segment *s, __u32 flags, __u32 from, __u64 limit, __u64 max_backlog)
 {
 	struct record *r = variable(&trivet_scratch);
 	__u64 n;
 
-	if (!r || bpf_skb_load_bytes_relative(s->skb, 0, r->ip, sizeof(r->ip), BPF_HDR_START_NET))
+	if (!r || bpf_ringbuf_query(&trivet_records, BPF_RB_AVAIL_DATA) > max_backlog)
+		return 0;
+	if (bpf_skb_load_bytes_relative(s->skb, 0, r->ip, sizeof(r->ip), BPF_HDR_START_NET))
 		return 0;
 	r->cookie = s->cookie;
-	r->gap = s->gap;
 	r->flags = flags;
 	r->seq = s->seq + from;
 	r->size = s->size - from;
@@ -159,28 +141,25 @@ static __always_inline int report(struct segment *s, __u32 flags, __u32 from, __
 	return !bpf_ringbuf_output(&trivet_records, r, __builtin_offsetof(struct record, data) + n, 0);
 }
 
-/* capture reports a held segment, and returns whether its start is in the ring. */
-static __always_inline int capture(struct segment *s, __u32 flags)
+/* capture_from reports a held segment from one of its pieces on. It leaves room for new holds. */
+static __always_inline void capture_from(struct segment *s, __u32 piece)
 {
-	if (!report(s, flags | HELD, 0, MAX_HEAD))
-		return 0;
 #pragma nounroll
-	for (__u32 i = 1; i < MAX_PIECES && i * MAX_HEAD < s->size; i++)
-		if (!report(s, HELD, i * MAX_HEAD, MAX_HEAD))
+	for (__u32 i = piece; i < MAX_PIECES && (i == 0 || i * MAX_HEAD < s->size); i++)
+		if (!report(s, HELD, i * MAX_HEAD, MAX_HEAD, RING_SIZE / 2))
 			break;
-	return 1;
 }
 
-static __always_inline __u64 backlog(void)
+static __always_inline void capture(struct segment *s)
 {
-	return bpf_ringbuf_query(&trivet_records, BPF_RB_AVAIL_DATA);
+	if (s->size || s->tcp.flags & TCP_FIN)
+		capture_from(s, 0);
 }
 
 /* copy reports a segment that passes. It leaves most of the ring to held segments. */
 static __always_inline void copy(struct segment *s, __u32 flags, __u64 limit)
 {
-	if (backlog() < RING_SIZE / 4)
-		report(s, flags, 0, limit);
+	report(s, flags, 0, limit, RING_SIZE / 4);
 }
 
 /* starts_like_request looks for a method in capitals and the start of a path. */
@@ -197,75 +176,107 @@ static __always_inline int starts_like_request(struct segment *s)
 	return 0;
 }
 
-/* A request follows the end of the previous one, and something from the server. */
-static __always_inline int may_start_request(struct watch *w, struct segment *s)
+/*
+ * head_may_have_key searches the scratch record's first n bytes for the start of the name "trivet",
+ * which every form of a key has. It is global so that the verifier follows its loop only once.
+ */
+__attribute__((noinline)) int head_may_have_key(__u64 n)
 {
-	return !w->passed || (!before(s->seq, w->next) && before(w->data_ack, s->ack));
+	struct record *r = variable(&trivet_scratch);
+	__u32 last = 0;
+
+	if (!r)
+		return 1;
+#pragma nounroll
+	for (__u64 i = 0; i < MAX_SEARCH && i < n; i++) {
+		last = last << 8 | r->data[i];
+		if ((last | 0x20202020) == ('t' << 24 | 'r' << 16 | 'i' << 8 | 'v'))
+			return 1;
+		if (last == ('\r' << 24 | '\n' << 16 | '\r' << 8 | '\n'))
+			return 0;
+	}
+	return 1;
 }
 
-/* start_hold holds a request if the node wants it and is keeping up. */
-static __always_inline int start_hold(struct watch *w, struct segment *s, __u64 now)
+/* start_hold holds a request if the node is there, and may want it. */
+static __always_inline int start_hold(struct segment *s, struct lease *lease, __u32 flags)
 {
-	__u64 *max_gap = bpf_map_lookup_elem(&trivet_armed, &s->cookie);
-	struct lease *lease = variable(&trivet_lease);
-	__u32 *holds = variable(&trivet_holds);
+	struct record *r = variable(&trivet_scratch);
+	__u32 kind = LEASED;
 
-	if (!max_gap || !lease || !holds || s->gap > *max_gap)
+	if (!r || bpf_ktime_get_ns() >= lease->until)
 		return 0;
-	if (now >= lease->until || !before(*holds, lease->holds) || backlog() > RING_SIZE / 8)
+	if (lease->only_keys && !head_may_have_key(load(s, 0, r->data, MAX_SEARCH)))
 		return 0;
 	/* The node may act on the report at once, so the hold comes first. */
-	w->until = now + HOLD_NS;
-	if (!capture(s, FIRST)) {
-		w->until = 0;
+	if (bpf_map_update_elem(&trivet_holds, &s->cookie, &kind, BPF_NOEXIST))
+		return 0;
+	if (!report(s, flags | HELD, 0, MAX_HEAD, RING_SIZE)) {
+		bpf_map_delete_elem(&trivet_holds, &s->cookie);
 		return 0;
 	}
-	__sync_fetch_and_add(holds, 1);
+	capture_from(s, 1);
 	return 1;
+}
+
+/* is_on_hold also ends a hold whose lease has run out. */
+static __always_inline int is_on_hold(struct segment *s, struct lease *lease)
+{
+	__u32 *kind = bpf_map_lookup_elem(&trivet_holds, &s->cookie);
+
+	if (!kind)
+		return 0;
+	if (bpf_ktime_get_ns() < lease->until || *kind == PERMANENT)
+		return 1;
+	bpf_map_delete_elem(&trivet_holds, &s->cookie);
+	return 0;
+}
+
+/* is_answered reports whether the caller has acknowledged something since it last sent data. */
+static __always_inline int is_answered(struct segment *s, struct tcp_sock *tp)
+{
+	return before(tp->snd_una, s->ack) || tp->snd_wl1 == s->seq;
 }
 
 /* trivet_takeover filters the server's socket. */
 SEC("socket")
 int trivet_takeover(struct __sk_buff *skb)
 {
-	__u64 cookie = bpf_get_socket_cookie(skb), now = bpf_ktime_get_ns();
+	__u64 cookie = bpf_get_socket_cookie(skb);
 	struct watch *w = bpf_map_lookup_elem(&trivet_watches, &cookie);
+	struct lease *lease = variable(&trivet_lease);
 	struct segment s = { .skb = skb, .cookie = cookie };
-	int fin, hold;
+	struct tcp_sock *tp;
 
-	if (!w || !parse(&s))
+	if (!w || !lease || !parse(&s) || s.tcp.flags & TCP_RST || bpf_ntohs(s.tcp.urgent) == OWN_MARK)
 		return PASS;
-	if (w->ack != s.ack)
-		w->acked_at = now;
-	w->ack = s.ack;
-	s.gap = now > w->acked_at ? now - w->acked_at : 0;
-	fin = s.tcp.flags & TCP_FIN;
-	/* A FIN without its payload would end the stream too early. */
-	hold = fin ? DROP : KEEP_HEADER;
-
-	if (now < w->until && (s.size || fin)) {
-		capture(&s, 0);
-		return hold;
+	if (!w->seen || !before(s.ack, w->ack)) {
+		w->ack = s.ack;
+		w->window = bpf_ntohs(s.tcp.window);
+		w->seen = 1;
+	}
+	if (is_on_hold(&s, lease)) {
+		capture(&s);
+		return DROP;
 	}
 	if (!s.size)
 		return PASS;
-	if (may_start_request(w, &s) && starts_like_request(&s)) {
-		/* A request that the node has neglected is not held again. */
+	tp = tcp_sock_of(skb->sk);
+	if (tp && s.seq == tp->rcv_nxt && starts_like_request(&s)) {
+		__u32 flags = is_answered(&s, tp) ? FIRST | ANSWERED : FIRST;
+		/* A request is held only once. */
 		int is_new = w->start != s.seq;
 
 		w->start = s.seq;
-		if (is_new && start_hold(w, &s, now))
-			return hold;
-		if (is_new)
-			copy(&s, FIRST, MAX_HEAD);
+		if (is_new && start_hold(&s, lease, flags))
+			return DROP;
+		copy(&s, flags, MAX_HEAD);
 	} else {
-		if (s.seq != w->start && s.seq - w->start < MAX_HEAD)
+		if (s.seq - w->start < MAX_HEAD)
 			copy(&s, 0, MAX_HEAD);
 		if (!bpf_map_delete_elem(&trivet_wanted, &cookie))
 			copy(&s, SAMPLE, SAMPLE_SIZE);
 	}
-	if (!w->passed || before(w->next, s.seq + s.size))
-		w->next = s.seq + s.size;
 	w->data_ack = s.ack;
 	w->passed = 1;
 	return PASS;
@@ -286,8 +297,7 @@ int trivet_moving(struct __sk_buff *skb)
 		return DROP;
 	if (s.ack != lease->moving || !(s.tcp.flags & TCP_ACK))
 		return PASS;
-	if (s.size || s.tcp.flags & TCP_FIN)
-		capture(&s, 0);
+	capture(&s);
 	return DROP;
 }
 
