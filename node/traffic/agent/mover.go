@@ -37,6 +37,8 @@ type mover struct {
 	cfg  *Config
 	pod  *forward.Pod
 	port forward.Port
+	// reconnector gets every connection, and finds out by itself which are HTTP/2.
+	reconnector *takeover.Reconnector
 	// start runs a loop until the driver stops.
 	start func(loop func(context.Context))
 	// stop leaves the sockets free for the next mover. Moves that have begun go on.
@@ -106,8 +108,9 @@ func (d *driver) startMover(rules []forward.Rule) *mover {
 		conns: map[uint64]*oldConn{}, moved: map[netip.AddrPort]bool{},
 	}
 	m.bypassing.Store(new(""))
-	m.scan()
 	stopped, stop := context.WithCancel(context.Background())
+	m.reconnector = d.startReconnector(stopped, m.port)
+	m.scan()
 	done := make(chan struct{})
 	// A socket has room for one filter, so the next mover must not overlap with this one.
 	m.stop = func() {
@@ -237,6 +240,9 @@ func (m *mover) scanConn(existing steal.ExistingConn) {
 		err = m.watchLocked(c, takeover.Socket(fd))
 	}
 	c.left, c.err = err != nil, err
+	if err == nil {
+		m.reconnector.Add(c.From, c.Dup)
+	}
 }
 
 func (m *mover) watchLocked(c *oldConn, s takeover.Socket) error {

@@ -20,6 +20,8 @@ const AdvanceInterval = 100 * time.Millisecond
 const (
 	// blockBytes is the unit in which the kernel hands packets over. The end of a larger packet is a gap.
 	blockBytes = 256 << 10
+	// frameBytes takes its place without a BlockTimeout.
+	frameBytes = 64 << 10
 	// loopbackIndex is the same in every namespace.
 	loopbackIndex = 1
 )
@@ -33,11 +35,9 @@ type Config struct {
 	// RingBytes is the size of the ring, which is at least 1 MiB.
 	RingBytes int
 	// BlockTimeout is how long the kernel may keep a packet to fill a block, at least 1 ms. Each
-	// timeout uses up 256 KiB of the ring until it is read.
+	// timeout uses up 256 KiB of the ring until it is read. If it is zero, the kernel hands over each
+	// packet at once, which uses up 64 KiB.
 	BlockTimeout time.Duration
-	// Eager reports a drained ring at once, and then looks again after BlockTimeout. Otherwise the
-	// reader waits for packets, and reports it only after an [AdvanceInterval] without any.
-	Eager bool
 }
 
 // A Capture holds the copies of a port's packets.
@@ -52,19 +52,22 @@ type Capture struct {
 // Open starts copying, which needs CAP_NET_RAW. The caller may close ns afterwards, and must
 // close the Capture.
 func Open(ns *netns.Handle, cfg Config) (*Capture, error) {
-	filter, err := newFilter(cfg.Port)
+	filter, err := newFilter(cfg.Port, nil)
 	if err != nil {
 		return nil, fmt.Errorf("assemble packet filter: %w", err)
 	}
-	wait := AdvanceInterval
-	if cfg.Eager {
-		wait = 0
+	options := []any{
+		afpacket.SocketDgram, afpacket.OptBlockSize(blockBytes), afpacket.OptNumBlocks(cfg.RingBytes / blockBytes),
+		afpacket.OptPollTimeout(AdvanceInterval),
+	}
+	if cfg.BlockTimeout > 0 {
+		options = append(options, afpacket.TPacketVersion3, afpacket.OptBlockTimeout(cfg.BlockTimeout))
+	} else {
+		options = append(options, afpacket.TPacketVersion2, afpacket.OptFrameSize(frameBytes))
 	}
 	c := &Capture{cfg: cfg}
 	err = ns.Do(func() (err error) {
-		c.socket, err = afpacket.NewTPacket(afpacket.TPacketVersion3, afpacket.SocketDgram,
-			afpacket.OptBlockSize(blockBytes), afpacket.OptNumBlocks(cfg.RingBytes/blockBytes),
-			afpacket.OptBlockTimeout(cfg.BlockTimeout), afpacket.OptPollTimeout(wait))
+		c.socket, err = afpacket.NewTPacket(options...)
 		return err
 	})
 	if err != nil {
@@ -77,6 +80,15 @@ func Open(ns *netns.Handle, cfg Config) (*Capture, error) {
 	c.countDrops() // of packets that the filter would have refused
 	c.started = time.Now()
 	return c, nil
+}
+
+// SelectCallers leaves out the packets of callers with other ports, unless the list is too long for a filter.
+func (c *Capture) SelectCallers(ports []uint16) error {
+	filter, err := newFilter(c.cfg.Port, ports)
+	if err != nil {
+		return err
+	}
+	return c.socket.SetBPF(filter)
 }
 
 // Close stops copying. It must not be called during Run.
@@ -113,19 +125,16 @@ func (c *Capture) Run(ctx context.Context, h Handler) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if progress.Drained && c.cfg.Eager {
-			time.Sleep(c.cfg.BlockTimeout)
-		}
 	}
 }
 
 // countDrops returns the number of packets that have found the ring full since the previous call.
 func (c *Capture) countDrops() uint64 {
-	_, stats, err := c.socket.SocketStats()
+	v2, v3, err := c.socket.SocketStats()
 	if err != nil {
 		return 0 // the next reading catches up
 	}
 	before := c.drops
-	c.drops = uint32(stats.Drops())
+	c.drops = uint32(v2.Drops() + v3.Drops())
 	return uint64(c.drops - before)
 }

@@ -110,7 +110,7 @@ func TestCaptureCountsDrops(t *testing.T) {
 	pod := netnstest.New(t)
 	ln := check(netns.Listen(t.Context(), pod.NS, "tcp", ":8080"))
 	defer ln.Close()
-	c := check(Open(pod.NS, Config{Port: testPort, RingBytes: 1 << 20, BlockTimeout: time.Millisecond, Eager: true}))
+	c := check(Open(pod.NS, Config{Port: testPort, RingBytes: 1 << 20, BlockTimeout: time.Millisecond}))
 	exchange(t, pod.NS, ln, netip.MustParseAddr("127.0.0.1"), make([]byte, 4<<20), nil)
 	<-run(t, c).dropped
 }

@@ -89,6 +89,6 @@ type Progress struct {
 type Handler interface {
 	// Accept is called before the first bytes of a connection. It may return nil to ignore them.
 	Accept(Conn) Stream
-	// Advance is called whenever the ring has been drained, and at least every [AdvanceInterval].
+	// Advance is called at least every [AdvanceInterval].
 	Advance(Progress)
 }

@@ -29,10 +29,14 @@ const (
 	jumboSize = 8
 )
 
-// newFilter returns a program that accepts the packets of inbound connections to port. A packet
-// begins at its IP header.
-func newFilter(port uint16) ([]bpf.RawInstruction, error) {
-	const fragmentOffsetMask, ttl = 0x1fff, 0 // ttl is a slot of scratch memory
+// maxCallers keeps a program within the memory that old kernels allow a socket.
+const maxCallers = 200
+
+// newFilter returns a program that accepts the packets of inbound connections to port, from callers
+// with the given ports or else from all. A packet begins at its IP header.
+func newFilter(port uint16, callers []uint16) ([]bpf.RawInstruction, error) {
+	const fragmentOffsetMask = 0x1fff
+	const ttl, sourcePort = 0, 1 // slots of scratch memory
 	drop, accept := bpf.RetConstant{Val: 0}, bpf.RetConstant{Val: blockBytes}
 	// when runs a block, which must end in a return unless it is to fall through, if A equals value.
 	when := func(value uint32, block ...bpf.Instruction) []bpf.Instruction {
@@ -69,7 +73,22 @@ func newFilter(port uint16) ([]bpf.RawInstruction, error) {
 		when(unix.IPPROTO_HOPOPTS, bpf.LoadConstant{Dst: bpf.RegX, Val: header.IPv6MinimumSize + jumboSize}, loadByte(header.IPv6MinimumSize)),
 		when(unix.IPPROTO_TCP, ports...), drop,
 	)
-	return bpf.Assemble(join(bpf.LoadExtension{Num: bpf.ExtProto}, when(unix.ETH_P_IP, ipv4...), when(unix.ETH_P_IPV6, ipv6...), drop))
+	program := join(bpf.LoadExtension{Num: bpf.ExtProto}, when(unix.ETH_P_IP, ipv4...), when(unix.ETH_P_IPV6, ipv6...), drop)
+	if len(callers) == 0 || len(callers) > maxCallers {
+		return bpf.Assemble(program)
+	}
+	for i := range program {
+		if program[i] == accept {
+			program[i] = bpf.Jump{Skip: uint32(len(program) - i - 1)}
+		}
+	}
+	// One of the two ports is the server's, so their exclusive or tells the other.
+	program = join(program, source, bpf.StoreScratch{Src: bpf.RegA, N: sourcePort},
+		destination, bpf.LoadScratch{Dst: bpf.RegX, N: sourcePort}, bpf.ALUOpX{Op: bpf.ALUOpXor})
+	for _, caller := range callers {
+		program = append(program, when(uint32(caller^port), accept)...)
+	}
+	return bpf.Assemble(append(program, drop))
 }
 
 // join concatenates instructions and slices of them.

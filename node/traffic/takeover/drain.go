@@ -64,9 +64,9 @@ type drainedSocket struct {
 	owed   []byte
 }
 
-// isClosed reports whether the server has closed its own descriptor.
-func (d *drainedSocket) isClosed() bool {
-	fd, err := d.server.Dup()
+// isClosed reports whether a server has closed its own descriptor. dup is [Server.Dup].
+func isClosed(dup func() (int, error)) bool {
+	fd, err := dup()
 	if err == nil {
 		Socket(fd).Close()
 	}
@@ -202,7 +202,7 @@ func (h *Hold) awaitClose(ctx context.Context, kept int) error {
 			h.send(d.asked, ack, 0, nil)
 			idle, passed = 0, ack
 		}
-		isClosed := d.isClosed()
+		closed := isClosed(d.server.Dup)
 		st, err := d.state()
 		switch {
 		case err != nil:
@@ -211,7 +211,7 @@ func (h *Hold) awaitClose(ctx context.Context, kept int) error {
 			return os.ErrClosed // the caller has reset it
 		case st.Unacked > 0:
 			// The next window is counted from the end of this one.
-		case isClosed || st.State != unix.BPF_TCP_ESTABLISHED:
+		case closed || st.State != unix.BPF_TCP_ESTABLISHED:
 			return nil
 		case int(st.Notsent_bytes) > kept:
 			h.openWindow(d, min((st.Notsent_bytes-uint32(kept))>>st.sendScale(), h.w.lookup(h.first.Cookie).Window))

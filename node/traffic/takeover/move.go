@@ -171,7 +171,7 @@ func (h *Hold) replace(twin Socket, c checkpoint, remote unix.Sockaddr, ln net.L
 // dissolve ends a socket in repair mode, and closes the descriptor.
 func (d *drainedSocket) dissolve() {
 	defer d.Close()
-	if d.isClosed() {
+	if isClosed(d.server.Dup) {
 		return // a disconnect would wake the server's epoll for a descriptor that it has forgotten
 	}
 	// Unless the server has looked already, it sees the end of the stream and no error.

@@ -26,13 +26,57 @@ const (
 
 	frameData         = 0
 	frameHeaders      = 1
+	framePriority     = 2
 	frameReset        = 3
 	frameSettings     = 4
+	framePushPromise  = 5
 	framePing         = 6
+	frameGoAway       = 7
 	frameWindowUpdate = 8
+	frameContinuation = 9
 
 	flagEndHeaders = 0x4
 )
+
+// A frameHeader is the start of an HTTP/2 frame.
+type frameHeader struct {
+	length      int
+	kind, flags byte
+	stream      uint32
+}
+
+func parseFrameHeader(b []byte) frameHeader {
+	return frameHeader{int(binary.BigEndian.Uint32(b) >> 8), b[3], b[4], binary.BigEndian.Uint32(b[5:])}
+}
+
+func (h frameHeader) hasFields() bool {
+	return h.kind == frameHeaders || h.kind == framePushPromise || h.kind == frameContinuation
+}
+
+// isValid checks the streams, flags and fixed lengths of RFC 9113, section 6. Few other bytes pass.
+func (h frameHeader) isValid() bool {
+	ofStream, flags := h.stream != 0, byte(0)
+	var valid bool
+	switch h.kind {
+	case frameData:
+		valid, flags = ofStream, 0x9
+	case frameHeaders, framePushPromise, frameContinuation:
+		valid, flags = ofStream && h.length > 0, 0x2d
+	case framePriority:
+		valid = ofStream && h.length == 5
+	case frameReset:
+		valid = ofStream && h.length == 4
+	case frameSettings:
+		valid, flags = !ofStream && h.length%6 == 0, 0x1
+	case framePing:
+		valid, flags = !ofStream && h.length == 8, 0x1
+	case frameGoAway:
+		valid = !ofStream && h.length >= 8
+	case frameWindowUpdate:
+		valid = h.length == 4
+	}
+	return valid && h.flags&^flags == 0 && h.stream < 1<<31
+}
 
 // classify returns the kind of a segment of size bytes that begins with start.
 func classify(start []byte, size int) Kind {
@@ -58,34 +102,16 @@ func classify(start []byte, size int) Kind {
 	return kind
 }
 
-// classifyFrame checks the header of a frame from an HTTP/2 client.
+// classifyFrame checks the header of a frame from an HTTP/2 client, which opens the odd streams.
 func classifyFrame(header []byte) (length int, _ Kind) {
-	length = int(binary.BigEndian.Uint32(header) >> 8)
-	flags, stream := header[4], binary.BigEndian.Uint32(header[5:])
-	// Clients open the odd streams. The flags and fixed lengths are those of RFC 9113, section 6.
-	ofClient := stream%2 == 1 && stream < 1<<31
-	var valid bool
-	switch header[3] {
-	case frameData:
-		if ofClient && flags&^0x9 == 0 && length <= 1<<14 {
-			return length, Stream
-		}
-	case frameHeaders:
-		valid = ofClient && flags&^0x29 == flagEndHeaders && length > 0
-	case frameReset:
-		valid = ofClient && flags == 0 && length == 4
-	case frameSettings:
-		// Only an acknowledgment is expected on an established connection.
-		valid = stream == 0 && flags == 1 && length == 0
-	case framePing:
-		valid = stream == 0 && flags <= 1 && length == 8
-	case frameWindowUpdate:
-		valid = (ofClient || stream == 0) && flags == 0 && length == 4
+	switch h := parseFrameHeader(header); {
+	case !h.isValid(), h.stream != 0 && h.stream%2 == 0:
+		return h.length, Opaque
+	case h.kind == frameData:
+		return h.length, Stream
+	default:
+		return h.length, HTTP2
 	}
-	if valid {
-		return length, HTTP2
-	}
-	return length, Opaque
 }
 
 // isWebSocketFrame reports whether b starts with a masked data, ping or pong frame of

@@ -4,6 +4,7 @@
  * one from the server. To hold a segment is to drop it after it was copied.
  */
 #include "abi.h"
+#include "goaway.h"
 
 #define MAX_WATCHED 16384
 #define MAX_METHOD 16
