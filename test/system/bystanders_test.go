@@ -4,18 +4,12 @@ package system
 
 import (
 	"fmt"
-	"net/netip"
 	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
-	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/asm"
-	"github.com/cilium/ebpf/link"
-
-	"trivet/test/kit/cgrouptest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
@@ -64,35 +58,4 @@ func callUntilAskedToReconnect(t *testing.T, conn *harness.Conn) {
 			return
 		}
 	}
-}
-
-// Some network plug-ins attach their programs to a cgroup so that no other can be added.
-func TestLostSourceAddressIsReported(t *testing.T) {
-	needs.Root(t)
-	t.Parallel()
-	group := cgrouptest.New(t)
-	const hook = ebpf.AttachCgroupInet4GetPeername
-	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
-		Type: ebpf.CGroupSockAddr, AttachType: hook, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 1), asm.Return()},
-	})
-	requireNoError(t, err)
-	defer program.Close()
-	requireNoError(t, link.RawAttachProgram(link.RawAttachProgramOptions{Target: int(group.Fd()), Program: program, Attach: hook}))
-
-	c := harness.Start(t)
-	const script = `echo $$ >%s/cgroup.procs; exec python3 -m http.server 9000`
-	procs := fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), group.Fd())
-	harness.Launch(t, harness.Command{Name: "app", Path: "/bin/sh", Args: []string{"-ec", fmt.Sprintf(script, procs)}, Net: c.Pod})
-	app := harness.NewDownstream(c.DownstreamNS, netip.AddrPortFrom(c.V4.Addr().Addr(), 9000))
-	wait.For(t, waitTimeout, "the application listens", func() error {
-		conn, err := app.Dial(t.Context())
-		if err == nil {
-			conn.Close()
-		}
-		return err
-	})
-
-	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", Port: "9000", LocalPort: harness.StartLocal(t).Port, Own: true})
-	awaitMessage(t, i, "from the pod's own address")
-	awaitDoctor(t, c, 0, "another program is attached")
 }

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/wait"
 )
 
 // TestExistingConnections checks that connections which were opened before the intercept move to it.
@@ -26,13 +25,7 @@ func TestExistingConnections(t *testing.T) {
 		t.Errorf("active message = %q, want it to contain %q", got, want)
 	}
 	for _, conn := range early {
-		wait.Until(t, "the connection is moved", func() bool {
-			got, err := conn.Get(harness.Deadline(t, waitTimeout))
-			if err != nil {
-				t.Fatal(err)
-			}
-			return got == harness.Local
-		})
+		wantConnBackend(t, conn, harness.Local)
 		conn.Close()
 	}
 	i.Interrupt(t)

@@ -66,13 +66,12 @@ func (u *keyUser) listIntercepts() string {
 	return list.String()
 }
 
-// nextWarning returns the next warning that a node sends. It skips the one about source addresses,
-// which depends on the cgroup in which the tests run.
+// nextWarning returns the next warning that a node sends.
 func (u *keyUser) nextWarning() string {
 	for ctx := harness.Deadline(u.t, waitTimeout); ; {
 		e, err := u.session.Next(ctx)
 		requireNoError(u.t, err)
-		if e.Kind == client.EventWarning && e.Err == nil && !strings.Contains(e.Message, "from the pod's own address") {
+		if e.Kind == client.EventWarning && e.Err == nil {
 			return e.Message + "; " + e.Hint
 		}
 	}

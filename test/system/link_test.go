@@ -156,8 +156,4 @@ func TestFrontEnd(t *testing.T) {
 	if code, err := browse.Wait(harness.Deadline(t, 5*time.Minute)); err != nil || code != 0 {
 		t.Errorf("browse: exit %d, %v\n%s\n%s%s", code, err, browse.Stderr(), p.out.String(), p.Stderr())
 	}
-	if strings.Contains(browse.Stderr(), "reloading") {
-		t.Log("the link was opened twice")
-		p.await(t, "a matching request was missed")
-	}
 }

@@ -17,7 +17,6 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
-	"trivet/internal/config/settings"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -28,8 +27,8 @@ const (
 	// and deleted nodes.
 	sweepInterval = time.Second
 	// linger keeps the agents of an unused workload for a client that is about to return, and
-	// with them the ports that stay on the routing path.
-	linger = settings.PortLinger
+	// with them the connections that are on the routing path.
+	linger = 5 * time.Minute
 	// maxDiffBytes keeps a command well below the size limit of a log entry.
 	maxDiffBytes = 256 << 10
 	// maxProposals is the number of concurrent commands, which Raft commits together.

@@ -48,6 +48,3 @@ func ParseAccessLease(value []byte) (time.Duration, error) {
 	}
 	return d, nil
 }
-
-// PortLinger is how long a port stays on a node's routing path after its last filter.
-const PortLinger = 5 * time.Minute

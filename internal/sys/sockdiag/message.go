@@ -115,8 +115,8 @@ func parseSocket(b []byte) (Socket, error) {
 		return Socket{}, fmt.Errorf("parse inet_diag attributes: %w", err)
 	}
 	for _, a := range attrs {
-		if a.Attr.Type == netlink.INET_DIAG_CGROUP_ID && len(a.Value) >= 8 {
-			s.Cgroup = binary.NativeEndian.Uint64(a.Value)
+		if a.Attr.Type == netlink.INET_DIAG_SKV6ONLY && len(a.Value) > 0 {
+			s.DualStack = a.Value[0] == 0
 		}
 		if a.Attr.Type == netlink.INET_DIAG_INFO && len(a.Value) >= segmentsOffset+8 {
 			s.SegmentsIn = binary.NativeEndian.Uint32(a.Value[segmentsOffset:])

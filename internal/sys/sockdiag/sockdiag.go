@@ -40,8 +40,8 @@ type Socket struct {
 	Queued uint32
 	// Cookie is the socket's SO_COOKIE.
 	Cookie uint64
-	// Cgroup is the socket's cgroup v2 ID, or 0 if the kernel does not report it.
-	Cgroup uint64
+	// DualStack is set for an IPv6 listener that accepts IPv4 too.
+	DualStack bool
 	// Transparent is the option IP_TRANSPARENT, which a connection inherits from its listener.
 	Transparent bool
 	// SegmentsIn and SegmentsOut are wrapping counts of the segments with data. Only Lookup sets them.

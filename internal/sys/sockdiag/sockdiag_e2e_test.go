@@ -3,15 +3,18 @@
 package sockdiag
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
 	"trivet/internal/sys/netns"
 	"trivet/test/kit/netnstest"
+	"trivet/test/kit/wait"
 )
 
 // pod is a namespace with a dual-stack listener, linked to a downstream namespace.
@@ -97,11 +100,32 @@ func TestListenerIsFound(t *testing.T) {
 	p := newPod(t)
 	for _, ip := range []netip.Addr{p.end.V4, p.end.V6, netip.MustParseAddr("127.0.0.1")} {
 		s, err := Listener(p.ns, netip.AddrPortFrom(ip, 8080))
-		if err != nil || s.Inode == 0 || s.Cgroup == 0 {
+		if err != nil || s.Inode == 0 || !s.DualStack {
 			t.Errorf("%v: %+v, %v", ip, s, err)
 		}
 	}
 	if s, err := Listener(p.ns, netip.AddrPortFrom(p.end.V4, 8081)); !errors.Is(err, ErrNoListener) {
 		t.Errorf("Listener() = %+v, %v; want ErrNoListener", s, err)
+	}
+}
+
+func TestWatchListeners(t *testing.T) {
+	p := newPod(t)
+	var reports atomic.Int64
+	done := make(chan error)
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() { done <- WatchListeners(ctx, p.ns, func() { reports.Add(1) }) }()
+	for _, network := range []string{"tcp4", "tcp6"} {
+		before := reports.Load()
+		wait.Until(t, "a closed listener is reported", func() bool {
+			if ln, err := netns.Listen(ctx, p.ns, network, ":0"); err == nil {
+				ln.Close()
+			}
+			return reports.Load() > before
+		})
+	}
+	cancel()
+	if err := <-done; err != nil {
+		t.Error(err)
 	}
 }

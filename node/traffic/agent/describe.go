@@ -4,15 +4,12 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/netip"
 	"strings"
 	"time"
 
 	"trivet/internal/actor"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/upstreamagent"
 	"trivet/node/workload"
@@ -100,6 +97,9 @@ func (d *driver) describeRoute(ctx context.Context, r *routeState, exported expo
 	if cause := d.pod.Unreadable(r.Port); cause != "" && r.ReadsRequests() {
 		review.Bypassing = fmt.Sprintf("all connections, because port %d %s", r.Port.Number, cause)
 	}
+	if d.ports[r.Port].isUnheard() && !r.Wiretap {
+		review.Bypassing = fmt.Sprintf("all connections, because nothing listens on port %d", r.Port.Number)
+	}
 	pod := d.cfg.Pod
 	container := findContainer(pod, r.target().Container)
 	if r.waiting {
@@ -120,11 +120,8 @@ func (d *driver) listNotes(r *routeState, container workload.Container) []string
 	pod := d.cfg.Pod
 	notes := []string{fmt.Sprintf("confirmed by node %s (%s)", d.cfg.Node, d.pod.Backend.Name())}
 	if r.Port.Protocol == steal.TCP && !r.Wiretap {
-		if err := d.pod.Backend.CheckSourceIP(netip.AddrPortFrom(pod.IP, r.Port.Number)); err != nil {
+		if err := d.pod.Backend.CheckSourceIP(); err != nil {
 			notes = append(notes, err.Error())
-			if cause, ok := errors.AsType[*sourceip.Error](err); ok && r.SharesPort() {
-				d.pod.ReportSourceLoss(r.Port, cause)
-			}
 		}
 	}
 	if r.existingNote != "" {

@@ -75,10 +75,8 @@ type driver struct {
 	captures map[forward.Port]*capture
 	// reapply is signaled when a mover or a capture has a new status for the reviews, or a lease has returned.
 	reapply chan struct{}
-	// filtered says which ports had a filter under the last plan. lingering holds the time
-	// until which a port stays on the routing path after that.
-	filtered  map[forward.Port]bool
-	lingering map[forward.Port]time.Time
+	// listeners is nil unless some port is armed only where the application listens.
+	listeners *listenerWatch
 	// overload and overloaded are the results of the pod's CheckOverload for the last plan.
 	overload   forward.Warning
 	overloaded bool
@@ -118,7 +116,7 @@ func (r *routeState) target() forward.Target {
 func newDriver(cfg *Config, tunnels forward.TunnelOpener, phase phase) *driver {
 	d := &driver{
 		cfg: cfg, tunnels: tunnels, backoff: retry.Backoff{Min: attachMin, Max: attachMax}, ports: map[forward.Port]*portState{},
-		movers: map[forward.Port]*mover{}, reapply: make(chan struct{}, 1), lingering: map[forward.Port]time.Time{},
+		movers: map[forward.Port]*mover{}, reapply: make(chan struct{}, 1),
 	}
 	d.captures = map[forward.Port]*capture{}
 	if phase == phaseStandby {
@@ -161,7 +159,11 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 			d.onPaused(err)
 		case <-count:
 			d.recordPassed()
-			if !d.hasOverloadChanged() {
+			if !d.hasOverloadChanged() && !d.haveListenersChanged() {
+				continue
+			}
+		case <-d.listeners.closed():
+			if !d.haveListenersChanged() {
 				continue
 			}
 		case <-overload:
@@ -278,6 +280,7 @@ func (d *driver) steer(p plan) {
 	d.overload, d.overloaded = d.pod.CheckOverload()
 	d.trackRoutes(p)
 	d.choosePauses(p)
+	d.failRoutes(d.checkSource)
 	kept := d.keptPorts(p)
 	wanted := d.wantedPorts(kept)
 	watchErr := d.watchProbes(wanted)
@@ -409,6 +412,7 @@ func (d *driver) settleRoute(r *routeState, p plan) {
 		d.settleTap(r)
 		return
 	}
+	d.warnUnheard(r)
 	if r.late {
 		r.late = false
 		d.reportLate(r)
@@ -450,6 +454,7 @@ func (d *driver) yield() {
 	d.ownership, d.routes, d.pause = handedOver, nil, pauseState{}
 	d.setMovers() // which stops them all
 	d.setCaptures(nil)
+	d.stopWatchingListeners()
 	if err := d.cfg.Forwarder.Yield(d.pod); err != nil {
 		d.cfg.Logger.Error("failed to yield pod", "err", err)
 	}

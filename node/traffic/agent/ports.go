@@ -5,6 +5,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -21,6 +22,8 @@ const (
 	bypassed
 	// shed ports are like bypassed ports, but only because the pod is overloaded.
 	shed
+	// shared ports are stolen at the addresses where the application listens. Elsewhere they refuse.
+	shared
 	// armed ports are stolen.
 	armed
 )
@@ -28,11 +31,18 @@ const (
 // portState is the driver's record of a port that is not disarmed.
 type portState struct {
 	mode portMode
+	// keys are those of the port that the backend has.
+	keys []steal.Key
 	// passed is the backend's counter at the last reading.
 	passed uint32
 }
 
-func (s *portState) isArmed() bool { return s != nil && s.mode == armed }
+func (m portMode) steals() bool { return m >= shared }
+
+func (s *portState) isArmed() bool { return s != nil && s.mode.steals() }
+
+// isUnheard reports whether the port refuses all callers, as the application does not listen.
+func (s *portState) isUnheard() bool { return s != nil && s.mode == shared && len(s.keys) == 0 }
 
 func (s *portState) isShed() bool { return s != nil && s.mode == shed }
 
@@ -42,14 +52,17 @@ func (d *driver) wantedPorts(kept []forward.Port) map[forward.Port]portMode {
 	for _, r := range d.portRoutes() {
 		// A shared port stays armed without its owner, because a connection made in the
 		// meantime would bypass all filters for as long as it lasts.
-		if r.mode == serve || r.SharesPort() {
+		switch {
+		case r.SharesPort():
+			wanted[r.Port] = max(wanted[r.Port], shared)
+		case r.mode == serve:
 			wanted[r.Port] = armed
-		} else {
+		default:
 			wanted[r.Port] = max(wanted[r.Port], bypassed)
 		}
 	}
 	for _, port := range kept {
-		wanted[port] = armed
+		wanted[port] = shared
 	}
 	if d.overloaded {
 		d.shedPorts(wanted)
@@ -61,6 +74,32 @@ func (d *driver) wantedPorts(kept []forward.Port) map[forward.Port]portMode {
 	return wanted
 }
 
+// keptPorts returns the ports that stay on the routing path although no route uses them, because the
+// pod asks for it. A new filter then applies to the next request of each of their callers.
+func (d *driver) keptPorts(p plan) (kept []forward.Port) {
+	if p.leaving || len(d.cfg.Pod.RoutedPorts) == 0 || d.pod.CheckSource() != nil {
+		return nil
+	}
+	for _, number := range d.cfg.Pod.RoutedPorts {
+		port := tcpPort(number)
+		if !slices.ContainsFunc(d.portRoutes(), func(r *routeState) bool { return r.Port == port }) {
+			kept = append(kept, port)
+		}
+	}
+	return kept
+}
+
+// checkSource refuses a route whose port's other callers would lose their addresses.
+func (d *driver) checkSource(r *routeState) error {
+	if r.Filter == nil || r.Wiretap || !r.hasPort() {
+		return nil
+	}
+	if err := d.pod.CheckSource(); err != nil {
+		return refusal{"the application would not see the addresses of its other callers: " + err.Error(), "ask an operator to run `trivet doctor`"}
+	}
+	return nil
+}
+
 // shedPorts leaves the armed ports to the application, unless that has been replaced.
 func (d *driver) shedPorts(wanted map[forward.Port]portMode) {
 	replaced := map[forward.Port]bool{}
@@ -68,7 +107,7 @@ func (d *driver) shedPorts(wanted map[forward.Port]portMode) {
 		replaced[r.Port] = replaced[r.Port] || r.Replace
 	}
 	for port, mode := range wanted {
-		if mode == armed && !replaced[port] {
+		if mode.steals() && !replaced[port] {
 			wanted[port] = shed
 		}
 	}
@@ -105,8 +144,8 @@ func (d *driver) reportLate(r *routeState) {
 func (d *driver) disarmInherited(wanted map[forward.Port]portMode) {
 	keep := map[steal.Key]bool{}
 	for port, mode := range wanted {
-		for _, k := range keysOf(d.cfg.Pod, d.pod.Backend, port) {
-			keep[k] = mode == armed
+		for _, k := range d.findKeys(port, mode) {
+			keep[k] = mode.steals()
 		}
 	}
 	keys, err := d.pod.Backend.ArmedKeys()
@@ -127,62 +166,59 @@ func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[
 	failed := map[forward.Port]error{}
 	for port, mode := range wanted {
 		if d.ports[port] == nil {
-			passed, _ := d.countPassed(port) // the count is only a baseline
-			d.ports[port] = &portState{passed: passed}
+			d.ports[port] = new(portState)
 		}
-		if mode != armed || d.ports[port].isArmed() {
+		if !mode.steals() {
 			continue
 		}
-		if err := d.armPort(port, watchErr); err != nil {
+		if err := d.armPort(port, mode, watchErr); err != nil {
 			d.cfg.Logger.Error("failed to arm port", "port", port, "err", err)
 			failed[port], wanted[port] = err, disarmed // which undoes a partial arm
 		}
 	}
 	for port := range d.ports {
-		if mode := wanted[port]; mode != armed {
+		if mode := wanted[port]; !mode.steals() {
 			d.releasePort(port, mode)
 		}
 	}
+	d.watchListeners()
 	return failed
 }
 
-func (d *driver) armPort(port forward.Port, watchErr error) error {
-	if watchErr != nil {
+func (d *driver) armPort(port forward.Port, mode portMode, watchErr error) error {
+	state, keys := d.ports[port], d.findKeys(port, mode)
+	switch {
+	case state.mode == mode && slices.Equal(state.keys, keys):
+		return nil
+	case watchErr != nil && !state.isArmed():
 		return watchErr
-	}
-	if port.Protocol == steal.UDP && !d.receiving && d.pod.Backend.Datagrams() != nil {
+	case port.Protocol == steal.UDP && !d.receiving && d.pod.Backend.Datagrams() != nil:
 		d.receiving = true
 		d.start(d.cfg.Forwarder.ReceiveLoop(d.pod, d.cfg.Pod))
 	}
-	if err := arm(d.cfg.Pod, d.pod.Backend, port); err != nil {
+	if err := d.setKeys(port, keys, func(k steal.Key) error { return arm(d.cfg.Pod, d.pod.Backend, k) }); err != nil {
 		return err
 	}
-	state := d.ports[port]
-	// The connections counted up to here were bypassed on purpose.
-	if state.mode != disarmed {
-		d.recordPortPassed(port)
+	if !state.isArmed() {
+		d.cfg.Metrics.armed.Inc()
+		d.cfg.Logger.Info("port armed", "port", port)
 	}
-	state.mode = armed
-	d.cfg.Metrics.armed.Inc()
-	d.cfg.Logger.Info("port armed", "port", port)
+	state.mode = mode
+	// An application that has begun to listen may have connections already.
+	if m := d.movers[port]; m != nil {
+		signal(m.rescan)
+	}
 	return nil
 }
 
 // releasePort bypasses or disarms a port.
 func (d *driver) releasePort(port forward.Port, mode portMode) {
-	state, release := d.ports[port], d.pod.Backend.Disarm
-	if mode != disarmed {
-		if state.mode == mode {
-			return
-		}
-		release = d.pod.Backend.Bypass
-	}
-	var err error
-	for _, k := range keysOf(d.cfg.Pod, d.pod.Backend, port) {
-		err = errors.Join(err, release(k))
+	state := d.ports[port]
+	if mode != disarmed && state.mode == mode {
+		return
 	}
 	// A port that was never armed steals nothing either way.
-	if err != nil && state.mode != disarmed {
+	if err := d.setKeys(port, d.findKeys(port, mode), d.pod.Backend.Bypass); err != nil && state.mode != disarmed {
 		// The forwarder still passes the port's connections to the application.
 		d.cfg.Logger.Error("failed to disarm port; retrying", "port", port, "err", err)
 		d.retryAfter(retryInterval)
@@ -196,6 +232,25 @@ func (d *driver) releasePort(port forward.Port, mode portMode) {
 	if mode == disarmed {
 		delete(d.ports, port)
 	}
+}
+
+// setKeys calls set for each of keys, and then disarms the other keys of a port.
+func (d *driver) setKeys(port forward.Port, keys []steal.Key, set func(steal.Key) error) (err error) {
+	state := d.ports[port]
+	stale := slices.DeleteFunc(slices.Clone(state.keys), func(k steal.Key) bool { return slices.Contains(keys, k) })
+	for _, k := range keys {
+		err = errors.Join(err, set(k))
+	}
+	d.recordPortPassed(port) // under the mode that they met
+	for _, k := range stale {
+		err = errors.Join(err, d.pod.Backend.Disarm(k))
+	}
+	state.keys = keys
+	if err != nil {
+		state.keys = slices.Concat(keys, stale)
+	}
+	state.passed, _ = d.countPassed(port) // the count is only a baseline
+	return err
 }
 
 // recordPassed schedules reports of the connections that the backend has left to the
@@ -237,7 +292,7 @@ func (d *driver) reportPassed(port forward.Port, count uint64) {
 
 // countPassed sums steal.Backend.Passed over the keys of port.
 func (d *driver) countPassed(port forward.Port) (total uint32, err error) {
-	for _, k := range keysOf(d.cfg.Pod, d.pod.Backend, port) {
+	for _, k := range d.ports[port].keys {
 		n, err := d.pod.Backend.Passed(k)
 		if err != nil {
 			return 0, err
@@ -267,19 +322,14 @@ func keysOf(pod *workload.Pod, b steal.Backend, port forward.Port) []steal.Key {
 	return keys[:]
 }
 
-func arm(pod *workload.Pod, b steal.Backend, port forward.Port) error {
-	declared, _ := findTCPPort(pod, port.Number)
-	if b.Name() == steal.NameProxy && port.Protocol == steal.TCP && !declared.Listen.IsValid() {
-		return fmt.Errorf("port %v has no listen address, which the proxy backend requires", port)
+func arm(pod *workload.Pod, b steal.Backend, k steal.Key) error {
+	declared, _ := findTCPPort(pod, k.Port)
+	if b.Name() == steal.NameProxy && k.Protocol == steal.TCP && !declared.Listen.IsValid() {
+		return fmt.Errorf("port %v has no listen address, which the proxy backend requires", tcpPort(k.Port))
 	}
-	for _, k := range keysOf(pod, b, port) {
-		err := b.Arm(k)
-		if errors.Is(err, steal.ErrNoIPv6) && pod.IP.Is4() {
-			continue // the pod is not reachable over IPv6
-		}
-		if err != nil {
-			return err
-		}
+	err := b.Arm(k)
+	if errors.Is(err, steal.ErrNoIPv6) && pod.IP.Is4() {
+		return nil // the pod is not reachable over IPv6
 	}
-	return nil
+	return err
 }

@@ -15,7 +15,6 @@ import (
 	"trivet/internal/limit"
 	"trivet/internal/sys/netns"
 	"trivet/internal/sys/sockdiag"
-	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
@@ -207,7 +206,7 @@ func TestProbesQueuedDuringHandover(t *testing.T) {
 	})
 	<-p.agent.Synced()
 	for _, port := range []uint16{8080, 8443} { // as the previous process leaves them
-		if err := arm(p.pod, p.backend, forward.Port{Number: port, Protocol: steal.TCP}); err != nil {
+		if err := arm(p.pod, p.backend, steal.AnyAddress(port)[0]); err != nil {
 			t.Fatal(err)
 		}
 	}

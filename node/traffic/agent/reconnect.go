@@ -4,9 +4,9 @@ package agent
 
 import (
 	"context"
-	"os"
 
 	"trivet/node/traffic/forward"
+	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
 )
 
@@ -14,8 +14,8 @@ import (
 // reconnect, until stopped is done. Those that it cannot ask stay in the status.
 func (d *driver) startReconnector(stopped context.Context, port forward.Port) *takeover.Reconnector {
 	r := takeover.NewReconnector(port.Number, d.cfg.Metrics.existing.WithLabelValues(endedByGoAway).Inc)
-	if os.Geteuid() != 0 {
-		return r
+	if d.pod.Backend.Name() == steal.NameProxy {
+		return r // it may lack root, and its sockets have other ports than the pod's
 	}
 	d.start(func(ctx context.Context) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -26,4 +26,19 @@ func (d *driver) startReconnector(stopped context.Context, port forward.Port) *t
 		}
 	})
 	return r
+}
+
+// reconnectOlder asks the present HTTP/2 callers of a port to reconnect, until stopped is done. A capture
+// cannot decode their headers.
+func (d *driver) reconnectOlder(stopped context.Context, port forward.Port) {
+	r := d.startReconnector(stopped, port)
+	conns, err := listDirect(d.pod, port)
+	if err != nil {
+		d.cfg.Logger.Warn("failed to list existing connections", "port", port, "err", err)
+	}
+	for _, c := range conns {
+		if !c.Queued && isIntercepted(d.cfg.Pod, d.pod.Backend, c.To) {
+			r.Add(c.From, c.Dup)
+		}
+	}
 }

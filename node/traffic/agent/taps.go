@@ -83,6 +83,7 @@ func (d *driver) startCapture(port forward.Port, watchErr error) error {
 		<-c.done
 	}
 	d.captures[port] = c
+	d.reconnectOlder(stopped, port)
 	d.start(func(ctx context.Context) {
 		defer func() {
 			close(c.done)

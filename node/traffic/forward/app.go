@@ -75,11 +75,9 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort, caller ne
 		p.Logger.Debug("failed to dial application", "address", dst, "err", err)
 		return nil, err
 	}
-	if app.SourceErr != nil {
-		p.metrics.sourceLost.WithLabelValues(app.SourceErr.Reason).Inc()
-		if caller != nil {
-			p.ReportSourceLoss(Port{dst.Port(), steal.TCP}, app.SourceErr)
-		}
+	if app.SourceErr != nil && !p.mayLoseSource(app.SourceErr, dst, source, caller) {
+		tunnel.Reset(app.Conn) // before the application can grant this caller what it grants the pod
+		return nil, app.SourceErr
 	}
 	limitUnsent(app.Conn)
 	return app.Conn, nil

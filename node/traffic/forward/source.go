@@ -3,7 +3,10 @@
 package forward
 
 import (
+	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -14,7 +17,7 @@ import (
 // sourceLossNotice is how long a [SourceLoss] is reported. A pod may have few new connections.
 const sourceLossNotice = 10 * time.Minute
 
-// A SourceLoss remembers when an application last saw its own address in place of a caller's.
+// A SourceLoss remembers when the node last failed to preserve callers' addresses.
 // The zero value is ready to use, and it is safe for concurrent use.
 type SourceLoss struct{ latest atomic.Pointer[lostSource] }
 
@@ -30,22 +33,31 @@ func (s *SourceLoss) Check() []health.Check {
 	if l == nil || time.Since(l.at) > sourceLossNotice {
 		return nil
 	}
-	message := fmt.Sprintf("while pod %s is intercepted, it sees its own address in place of its callers': %v", l.pod, l.cause)
+	message := fmt.Sprintf("pod %s cannot be shared by filters, because it would not see its callers' addresses: %v", l.pod, l.cause)
 	return []health.Check{{Name: "source-address", Level: health.Warning, Message: message}}
 }
 
-// ReportSourceLoss tells the operator and the owners of port's intercepts that the application does not
-// see the addresses of the callers that the node passes to it.
-func (p *Pod) ReportSourceLoss(port Port, cause *sourceip.Error) {
-	if cause.Reason == sourceip.ReasonNoNamespace {
-		return // behind the proxy backend, it never sees them
+// CheckSource returns an error, and tells the operator, if the application would not see the addresses of
+// the callers that the node passes to it. Behind the proxy backend, it never sees them in any case.
+func (p *Pod) CheckSource() error {
+	cause, isLost := errors.AsType[*sourceip.Error](p.Backend.CheckSourceIP())
+	if !isLost || cause.Reason == sourceip.ReasonNoNamespace {
+		return nil
 	}
 	p.forwarder.cfg.SourceLoss.latest.Store(&lostSource{p.name, cause.Err, time.Now()})
-	w := Warning{
-		Message: fmt.Sprintf("other callers of port %d reach the application from the pod's own address: %v", port.Number, cause.Err),
-		Hint:    "stop if the application trusts, limits or logs its callers by address",
+	return cause.Err
+}
+
+// mayLoseSource reports whether the application may get a connection from source with the pod's address,
+// and counts it if so. caller is nil for a connection of the node's own.
+func (p *Pod) mayLoseSource(cause *sourceip.Error, dst, source netip.AddrPort, caller net.Conn) bool {
+	isProbe := func() bool {
+		return p.Probes.MayCarryProbes(source, dst) || p.Probes.RouteConn(caller, source, dst) != nil
 	}
-	for _, t := range p.Routes.rulesOf(port).targets {
-		p.Warn(t, w)
+	harmless := cause.Reason == sourceip.ReasonNoNamespace || caller == nil || source.Addr() == dst.Addr()
+	if !harmless && !isProbe() {
+		return false
 	}
+	p.metrics.sourceLost.WithLabelValues(cause.Reason).Inc()
+	return true
 }

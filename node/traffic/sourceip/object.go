@@ -4,15 +4,18 @@ package sourceip
 
 import (
 	"bytes"
+	"cmp"
 	_ "embed"
 	"errors"
 	"fmt"
 	"net/netip"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/link"
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/sys/cgroup"
 	"trivet/internal/sys/netns"
 )
 
@@ -21,40 +24,60 @@ import (
 //go:embed sourceip.bpf.o
 var object []byte
 
-// cookieVariable restricts the programs to the pod's network namespace.
-const cookieVariable = "netns_cookie"
-
-// objects holds the loaded programs and map.
+// objects holds the attached programs and their map.
 type objects struct {
 	Peer4   *ebpf.Program `ebpf:"trivet_peer4"`
 	Peer6   *ebpf.Program `ebpf:"trivet_peer6"`
 	Sources *ebpf.Map     `ebpf:"trivet_sources"`
+
+	links []link.Link
 }
 
-func load(ns *netns.Handle) (*objects, error) {
-	if err := rlimit.RemoveMemlock(); err != nil {
-		return nil, err
-	}
+// attach attaches the programs to the root cgroup, alongside any others. byNamespace says whether
+// the keys have the cookie of a namespace.
+func attach(byNamespace bool) (*objects, error) {
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
 		return nil, fmt.Errorf("parse BPF object: %w", err)
 	}
-	cookie, err := cookieOf(ns)
-	if err != nil {
-		return nil, err
-	}
-	if err := spec.Variables[cookieVariable].Set(cookie); err != nil {
-		return nil, fmt.Errorf("set %s: %w", cookieVariable, err)
-	}
 	k := &objects{}
-	if err := spec.LoadAndAssign(k, nil); err != nil {
+	if err := cmp.Or(rlimit.RemoveMemlock(), spec.Variables["by_netns"].Set(byNamespace), spec.LoadAndAssign(k, nil)); err != nil {
 		return nil, fmt.Errorf("load getpeername programs: %w", err)
+	}
+	if err := k.attachToRoot(); err != nil {
+		k.close()
+		return nil, err
 	}
 	return k, nil
 }
 
-func (k *objects) close() error {
-	return errors.Join(k.Peer4.Close(), k.Peer6.Close(), k.Sources.Close())
+func (k *objects) attachToRoot() error {
+	root, err := cgroup.Open(cgroup.RootID)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	for hook, program := range map[ebpf.AttachType]*ebpf.Program{
+		ebpf.AttachCgroupInet4GetPeername: k.Peer4, ebpf.AttachCgroupInet6GetPeername: k.Peer6,
+	} {
+		l, err := link.AttachRawLink(link.RawLinkOptions{Target: int(root.Fd()), Program: program, Attach: hook})
+		if errors.Is(err, unix.EPERM) {
+			// The program has loaded, so no capability is missing.
+			return errors.New("another program is attached exclusively to the root cgroup")
+		}
+		if err != nil {
+			return fmt.Errorf("attach to the root cgroup: %w", err)
+		}
+		k.links = append(k.links, l)
+	}
+	return nil
+}
+
+func (k *objects) close() {
+	for _, l := range k.links {
+		_ = l.Close()
+	}
+	_, _, _ = k.Peer4.Close(), k.Peer6.Close(), k.Sources.Close()
 }
 
 // cookieOf returns the namespace's cookie, or 0 before Linux 5.14.
@@ -77,6 +100,7 @@ func cookieOf(ns *netns.Handle) (cookie uint64, err error) {
 // connection mirrors the program's struct connection: a forwarded connection from
 // the application's point of view.
 type connection struct {
+	Netns       uint64
 	Peer, Local [16]byte
 	PeerPort    [2]byte // network byte order
 	LocalPort   uint16
@@ -84,8 +108,8 @@ type connection struct {
 }
 
 // connectionOf returns the map key for a connection from local to app.
-func connectionOf(local, app netip.AddrPort) connection {
-	c := connection{PeerPort: bigEndian(local.Port()), LocalPort: app.Port(), Family: unix.AF_INET6}
+func connectionOf(netns uint64, local, app netip.AddrPort) connection {
+	c := connection{Netns: netns, PeerPort: bigEndian(local.Port()), LocalPort: app.Port(), Family: unix.AF_INET6}
 	if app.Addr().Is4() {
 		c.Family = unix.AF_INET
 	}

@@ -21,7 +21,7 @@ func TestLayoutsMatchC(t *testing.T) {
 	m := spec.Maps["trivet_sources"]
 	var c connection
 	checkOffsets(t, m.Key, unsafe.Sizeof(c), map[string]uintptr{
-		"peer": unsafe.Offsetof(c.Peer), "local": unsafe.Offsetof(c.Local), "peer_port": unsafe.Offsetof(c.PeerPort),
+		"netns": unsafe.Offsetof(c.Netns), "peer": unsafe.Offsetof(c.Peer), "local": unsafe.Offsetof(c.Local), "peer_port": unsafe.Offsetof(c.PeerPort),
 		"local_port": unsafe.Offsetof(c.LocalPort), "family": unsafe.Offsetof(c.Family),
 	})
 	var s sourceEntry

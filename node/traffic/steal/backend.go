@@ -58,9 +58,8 @@ type Backend interface {
 	// address if possible. The connection is never stolen, and never reaches a
 	// listener that source could not have reached itself.
 	DialApp(ctx context.Context, dst, source netip.AddrPort) (App, error)
-	// CheckSourceIP returns an error if DialApp could not preserve source addresses
-	// for an application listening at dst.
-	CheckSourceIP(dst netip.AddrPort) error
+	// CheckSourceIP returns an error if DialApp could not preserve source addresses.
+	CheckSourceIP() error
 	// ExistingConns lists the inbound connections that the application itself has on
 	// port.
 	ExistingConns(port uint16) ([]ExistingConn, error)

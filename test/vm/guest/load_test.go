@@ -35,7 +35,7 @@ type loader struct {
 var loaders = map[string]loader{
 	"node/traffic/steal/sklookup": {feature.Intercepts, func(*netns.Handle) error { return sklookup.Probe() }},
 	"node/traffic/takeover":       {feature.Takeover, func(*netns.Handle) error { return onlyError(takeover.NewWatcher()) }},
-	"node/traffic/sourceip":       {feature.CallerAddress, func(pod *netns.Handle) error { return onlyError(sourceip.New(pod)) }},
+	"node/traffic/sourceip":       {feature.CallerAddress, func(*netns.Handle) error { return new(sourceip.Rewriter).Prepare() }},
 	"node/traffic/probes/tracer": {feature.HealthProbes, func(pod *netns.Handle) error {
 		return onlyError(tracer.Start(tracer.Config{Pod: pod}))
 	}},

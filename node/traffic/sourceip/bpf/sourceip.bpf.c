@@ -2,12 +2,11 @@
 /*
  * Restores the original source address of connections that the node
  * forwards to an application. The kernel runs these programs on accept and
- * getpeername in the application's cgroup. Connections that are not in the
- * map are unchanged.
+ * getpeername. Connections that are not in the map are unchanged.
  */
 #include "abi.h"
 
-#define MAX_SOURCES 8192
+#define MAX_SOURCES 131072
 #define MAPPED_PREFIX bpf_htonl(0x0000ffff)
 
 /*
@@ -15,6 +14,7 @@
  * in object.go; no padding.
  */
 struct connection {
+	__u64 netns;
 	__u32 peer[4];		/* network byte order; IPv4 in peer[0] */
 	__u32 local[4];
 	__u16 peer_port;	/* network byte order */
@@ -29,10 +29,10 @@ struct source {
 };
 
 /*
- * Cookie of the pod's network namespace, or 0 to match any. Set by the
- * loader. The cgroup may span namespaces with overlapping addresses.
+ * Whether a connection's key has its namespace, which the node cannot identify before Linux 5.14.
+ * Set by the loader.
  */
-const volatile __u64 netns_cookie = 0;
+const volatile _Bool by_netns = 0;
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -42,9 +42,9 @@ struct {
 	__type(value, struct source);
 } trivet_sources SEC(".maps");
 
-static __always_inline int is_other_netns(struct bpf_sock_addr *ctx)
+static __always_inline __u64 netns_of(struct bpf_sock_addr *ctx)
 {
-	return netns_cookie && bpf_get_netns_cookie(ctx) != netns_cookie;
+	return by_netns ? bpf_get_netns_cookie(ctx) : 0;
 }
 
 SEC("cgroup/getpeername4")
@@ -53,8 +53,7 @@ int trivet_peer4(struct bpf_sock_addr *ctx)
 	struct connection c = {};
 	struct source *v;
 
-	if (is_other_netns(ctx))
-		return 1;
+	c.netns = netns_of(ctx);
 	c.family = AF_INET;
 	c.peer[0] = ctx->user_ip4;
 	c.peer_port = ctx->user_port;
@@ -75,8 +74,7 @@ int trivet_peer6(struct bpf_sock_addr *ctx)
 	struct source *v;
 	int mapped;
 
-	if (is_other_netns(ctx))
-		return 1;
+	c.netns = netns_of(ctx);
 	c.peer[0] = ctx->user_ip6[0];
 	c.peer[1] = ctx->user_ip6[1];
 	c.peer[2] = ctx->user_ip6[2];

@@ -191,7 +191,7 @@ func (p *Backend) DialApp(ctx context.Context, dst, _ netip.AddrPort) (steal.App
 var errOutsidePod = &sourceip.Error{Reason: sourceip.ReasonNoNamespace, Err: errors.New("the proxy connects from outside the pod")}
 
 // CheckSourceIP implements steal.Backend.
-func (p *Backend) CheckSourceIP(netip.AddrPort) error { return errOutsidePod }
+func (p *Backend) CheckSourceIP() error { return errOutsidePod }
 
 func (p *Backend) dialRoute(ctx context.Context, dst netip.AddrPort) (net.Conn, error) {
 	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())

@@ -7,7 +7,6 @@ package sklookup
 
 import (
 	"errors"
-	"net/netip"
 	"os"
 
 	"trivet/internal/sys/netns"
@@ -20,10 +19,7 @@ type podNetwork struct {
 	NS                     *netns.Handle
 	exempt                 exemptFunc
 	lowerPorts, upperPorts *portRange
-	// rewriter is nil if source addresses cannot be preserved; rewriterErr then gives
-	// the reason.
-	rewriter    *sourceip.Rewriter
-	rewriterErr *sourceip.Error
+	rewriter               *sourceip.Rewriter
 }
 
 // adoptPodNetwork returns a podNetwork that owns the namespace descriptor f.
@@ -41,40 +37,22 @@ func adoptPodNetwork(f *os.File, exempt exemptFunc) (podNetwork, error) {
 		return p, err
 	}
 	p.rewriter, err = sourceip.New(ns)
-	if errors.As(err, &p.rewriterErr) {
-		err = nil
-	}
 	return p, err
 }
 
 // CloseNamespace releases the resources opened by adoptPodNetwork.
 func (p *podNetwork) CloseNamespace() error {
-	var errs []error
 	if p.rewriter != nil {
-		errs = append(errs, p.rewriter.Close())
+		p.rewriter.Close()
 	}
-	if p.NS != nil {
-		if err := p.NS.Close(); !errors.Is(err, os.ErrClosed) {
-			errs = append(errs, err)
-		}
+	if p.NS == nil {
+		return nil
 	}
-	return errors.Join(errs...)
-}
-
-// CheckSourceIP implements steal.Backend.
-func (p *podNetwork) CheckSourceIP(dst netip.AddrPort) error {
-	if srcErr := p.prepareRewrite(netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())); srcErr != nil {
-		return srcErr
+	if err := p.NS.Close(); !errors.Is(err, os.ErrClosed) {
+		return err
 	}
 	return nil
 }
 
-// prepareRewrite sets up source rewriting for the listener at addr. It returns nil
-// if there is no listener.
-func (p *podNetwork) prepareRewrite(addr netip.AddrPort) (srcErr *sourceip.Error) {
-	if p.rewriter == nil {
-		return p.rewriterErr
-	}
-	errors.As(p.rewriter.Prepare(addr), &srcErr)
-	return srcErr
-}
+// CheckSourceIP implements steal.Backend.
+func (p *podNetwork) CheckSourceIP() error { return p.rewriter.Prepare() }

@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/netns"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/sniff"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
@@ -27,6 +28,9 @@ const (
 	upperAttempts, lowerAttempts = 16, 48
 	// exhaustedTime is how long no port is tried after all attempts have failed.
 	exhaustedTime = 100 * time.Millisecond
+	// acceptGrace is how long the caller of a closed connection stays known, if the application may
+	// not have accepted it.
+	acceptGrace = 2 * time.Minute
 )
 
 // An exemptFunc keeps a connection that is about to be made from being stolen.
@@ -59,24 +63,17 @@ var (
 	otherLocalhost = map[netip.Addr]netip.Addr{localhost4: netip.IPv6Loopback(), netip.IPv6Loopback(): localhost4}
 )
 
-// dialAs connects to dst with from as the apparent source or, failing that, with the
-// pod's address. It chooses the source port itself, because the exemption and the
-// address mapping must exist before the handshake.
+// dialAs connects to dst with from as the apparent source. It chooses the source port itself,
+// because the exemption and the address mapping must exist before the handshake.
 func (p *podNetwork) dialAs(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
-	srcErr := p.prepareRewrite(dst)
-	return p.tryPorts(func(port uint16, isLastResort bool) (steal.App, error) {
-		if isLastResort {
-			srcErr = &sourceip.Error{Reason: sourceip.ReasonLimit, Err: steal.ErrNoPort}
-		}
-		return p.dialFromPort(ctx, port, dst, from, srcErr)
-	})
+	return p.tryPorts(func(port uint16) (steal.App, error) { return p.dialFromPort(ctx, port, dst, from) })
 }
 
 // tryPorts calls dial with a few source ports, until one is not in use.
 //
 // The lower half of the ephemeral ports is the last resort. The application needs it,
 // because connect skips explicitly bound ports, even in TIME_WAIT.
-func (p *podNetwork) tryPorts(dial func(port uint16, isLastResort bool) (steal.App, error)) (steal.App, error) {
+func (p *podNetwork) tryPorts(dial func(port uint16) (steal.App, error)) (steal.App, error) {
 	if at := p.lowerPorts.exhaustedAt.Load(); at != nil && time.Since(*at) < exhaustedTime {
 		return steal.App{}, steal.ErrNoPort
 	}
@@ -85,7 +82,7 @@ func (p *podNetwork) tryPorts(dial func(port uint16, isLastResort bool) (steal.A
 		if attempt >= upperAttempts {
 			ports = p.lowerPorts
 		}
-		if app, err := dial(ports.next(), ports == p.lowerPorts); !isPortInUse(err) {
+		if app, err := dial(ports.next()); !isPortInUse(err) {
 			return app, err
 		}
 	}
@@ -96,8 +93,9 @@ func (p *podNetwork) tryPorts(dial func(port uint16, isLastResort bool) (steal.A
 
 func isPortInUse(err error) bool { return errors.Is(err, unix.EADDRINUSE) }
 
-// dialFromPort makes one attempt. It preserves the source address unless srcErr is set.
-func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from netip.AddrPort, srcErr *sourceip.Error) (steal.App, error) {
+// dialFromPort makes one attempt.
+func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from netip.AddrPort) (steal.App, error) {
+	var srcErr *sourceip.Error
 	src := netip.AddrPortFrom(dst.Addr(), port)
 	var undo []func()
 	release := sync.OnceFunc(func() {
@@ -121,13 +119,13 @@ func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from ne
 			return err
 		}
 		undo = append(undo, unexempt)
-		if srcErr == nil {
-			unmap, err := p.rewriter.Map(src, dst, from)
-			if err == nil {
-				undo = append(undo, unmap)
-			} else if !errors.As(err, &srcErr) {
-				return err
-			}
+		switch unmap, err := p.rewriter.Map(src, dst, from); {
+		case err == nil:
+			undo = append(undo, unmap)
+		case errors.Is(err, sourceip.ErrFull):
+			return steal.ErrNoPort
+		case !errors.As(err, &srcErr):
+			return err
 		}
 		return sourceip.Announce(c, dst, from)
 	})
@@ -152,7 +150,16 @@ type appConn struct {
 
 // Close closes the connection.
 func (c *appConn) Close() error {
-	defer c.release()
+	// An application that has not spoken may still accept the connection, read its request and ask whose that is.
+	_ = sockutil.WithFD(c.TCPConn, func(fd int) error {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		if err == nil && info.State != unix.BPF_TCP_CLOSE && info.Bytes_received == 0 && info.Bytes_sent > 0 {
+			time.AfterFunc(acceptGrace, c.release)
+		} else {
+			c.release()
+		}
+		return nil
+	})
 	return c.TCPConn.Close()
 }
 

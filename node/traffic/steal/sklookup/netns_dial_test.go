@@ -17,7 +17,7 @@ func TestSearchForAPortIsLimited(t *testing.T) {
 		p := podNetwork{lowerPorts: newPortRange(32768, 14116), upperPorts: newPortRange(46884, 14116)}
 		attempts := 0
 		for range 100 {
-			_, err := p.tryPorts(func(uint16, bool) (steal.App, error) {
+			_, err := p.tryPorts(func(uint16) (steal.App, error) {
 				attempts++
 				return steal.App{}, syscall.EADDRINUSE
 			})
@@ -29,7 +29,7 @@ func TestSearchForAPortIsLimited(t *testing.T) {
 			t.Errorf("100 connections made %d attempts", attempts)
 		}
 		time.Sleep(exhaustedTime)
-		if _, err := p.tryPorts(func(uint16, bool) (steal.App, error) { return steal.App{}, nil }); err != nil {
+		if _, err := p.tryPorts(func(uint16) (steal.App, error) { return steal.App{}, nil }); err != nil {
 			t.Errorf("with free ports again: %v", err)
 		}
 	})

@@ -15,7 +15,6 @@ import (
 	"testing"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/test/kit/cgrouptest"
 	"trivet/test/kit/stealtest"
@@ -99,50 +98,64 @@ func TestSourceAddressIsPreserved(t *testing.T) {
 	}
 }
 
-// The connection succeeds, and the loss of the source address is reported.
-func TestDialAppWithoutCgroup(t *testing.T) {
+func TestSourceAddressInRootCgroup(t *testing.T) {
 	r := newFixture(t)
-	apps := r.forwardAllToApp(t)
+	r.forwardAllToApp(t)
 	r.startAppProcess(t, cgrouptest.Root(t), "tcp", ":8080")
 	r.arm(t, 8080)
-	var srcErr *sourceip.Error
-	if err := r.backend.CheckSourceIP(r.V4(8080)); !errors.As(err, &srcErr) || srcErr.Reason != sourceip.ReasonNoCgroup {
-		t.Errorf("CheckSourceIP() = %v, want ReasonNoCgroup", err)
-	}
-	if got := stealtest.ReadName(t, r.Dial(t, r.V4(8080))); !strings.Contains(got, r.End.V4.String()) {
-		t.Errorf("source = %s, want the pod's address", got)
-	}
-	if app := <-apps; app.SourceErr == nil || app.SourceErr.Reason != sourceip.ReasonNoCgroup {
-		t.Errorf("SourceErr = %v, want ReasonNoCgroup", app.SourceErr)
+	conn := r.Dial(t, r.V4(8080))
+	if got, want := stealtest.ReadName(t, conn), conn.LocalAddr().(*net.TCPAddr).IP.String(); !strings.Contains(got, want) {
+		t.Errorf("source = %s, want %s", got, want)
 	}
 }
 
-// Only half of the ephemeral ports are used for preserving source addresses.
+// A connection has its caller's address, or is not made.
 func TestSourcePortExhaustion(t *testing.T) {
 	r := newFixture(t)
 	r.startAppProcess(t, cgrouptest.New(t), "tcp", ":8080")
 	r.Pod.Sysctl(t, "ipv4/ip_local_port_range", "50000 50009")
 	w := r.adopt(t)
-	var apps []steal.App
-	for i := range uint16(8) {
+	for i := range uint16(11) {
 		app, err := w.DialApp(t.Context(), r.V4(8080), netip.AddrPortFrom(stealtest.Source.Addr(), 1+i))
-		if err != nil {
+		if i == 10 && errors.Is(err, steal.ErrNoPort) {
+			return
+		} else if err != nil {
 			t.Fatal(err)
 		}
 		defer app.Conn.Close()
-		apps = append(apps, app)
-	}
-	for i, app := range apps {
 		want := fmt.Sprintf("%v]:%d ", stealtest.Source.Addr(), 1+i) // in its mapped form
-		if i >= 5 {
-			want = r.End.V4.String()
-			if app.SourceErr == nil || app.SourceErr.Reason != sourceip.ReasonLimit {
-				t.Errorf("connection %d: SourceErr = %v, want ReasonLimit", i, app.SourceErr)
-			}
-		}
 		if got := stealtest.ReadName(t, app.Conn); !strings.Contains(got, want) {
 			t.Errorf("connection %d: source = %s, want %s", i, got, want)
 		}
+	}
+	t.Error("there are more connections than ports")
+}
+
+// An application that is behind accepts a connection, and reads its request, after the node has closed it.
+func TestSourceAddressOfLateAccept(t *testing.T) {
+	r := newFixture(t)
+	ln, err := netns.Listen(t.Context(), r.Pod.NS, "tcp", ":8080")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	const callers = 9000
+	for i := range uint16(callers) {
+		source := netip.AddrPortFrom(stealtest.Source.Addr(), 1+i)
+		app, err := r.backend.DialApp(t.Context(), r.V4(8080), source)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = io.WriteString(app.Conn, "request")
+		app.Conn.Close()
+		conn, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := steal.SourceAddr(conn); got != source {
+			t.Fatalf("source = %v, want %v", got, source)
+		}
+		conn.Close()
 	}
 }
 

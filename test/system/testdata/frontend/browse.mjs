@@ -22,11 +22,6 @@ for (const round of [1, 2]) {
   const connected = tester.waitForEvent("console", { predicate: (m) => m.text().includes("[vite] connected"), timeout: 60000 });
   await tester.click("a");
   await tester.waitForURL(/shop\.test/);
-  // The first request on an older connection goes to the application.
-  if (round === 1 && tester.url() === link) {
-    console.error("reloading");
-    await tester.reload();
-  }
   await shows(tester, "mine");
   assert(tester.url().startsWith(page + "?trivet-at="), tester.url());
 

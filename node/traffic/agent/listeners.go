@@ -1,0 +1,133 @@
+//go:build linux
+
+package agent
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"trivet/internal/sys/sockdiag"
+	"trivet/node/traffic/forward"
+	"trivet/node/traffic/steal"
+)
+
+// A listenerWatch tells at once when a listener of the pod closes. A caller that the node accepts
+// after that gets a reset, and a load balancer would have retried only a refusal. New listeners are polled.
+type listenerWatch struct {
+	signal chan struct{}
+	stop   func()
+}
+
+// closed returns nil if w is nil.
+func (w *listenerWatch) closed() <-chan struct{} {
+	if w == nil {
+		return nil
+	}
+	return w.signal
+}
+
+// followsListeners reports whether the keys of a port in the given mode depend on the application's listeners.
+// The proxy backend accepts every caller, with or without an intercept.
+func (d *driver) followsListeners(mode portMode) bool {
+	return mode == shared && d.pod.Backend.Name() != steal.NameProxy
+}
+
+// watchListeners runs a listenerWatch exactly while some port needs it.
+func (d *driver) watchListeners() {
+	needed := false
+	for _, state := range d.ports {
+		needed = needed || d.followsListeners(state.mode)
+	}
+	if !needed {
+		d.stopWatchingListeners()
+	} else if d.listeners == nil {
+		stopped, stop := context.WithCancel(context.Background())
+		w := &listenerWatch{signal: make(chan struct{}, 1), stop: stop}
+		d.listeners = w
+		d.start(func(ctx context.Context) {
+			defer context.AfterFunc(ctx, stop)()
+			ns, err := d.cfg.Pod.Net.Open()
+			if err == nil {
+				defer ns.Close()
+				err = sockdiag.WatchListeners(stopped, ns, func() { signal(w.signal) })
+			}
+			if err != nil {
+				d.cfg.Logger.Warn("failed to watch listeners; polling them", "err", err)
+			}
+		})
+	}
+}
+
+func (d *driver) stopWatchingListeners() {
+	if d.listeners != nil {
+		d.listeners.stop()
+		d.listeners = nil
+	}
+}
+
+// haveListenersChanged reports whether some port is armed at other addresses than it should be.
+func (d *driver) haveListenersChanged() bool {
+	for port, state := range d.ports {
+		if d.followsListeners(state.mode) && !slices.Equal(state.keys, d.findKeys(port, state.mode)) {
+			return true
+		}
+	}
+	return false
+}
+
+// findKeys returns the keys that the backend must have for a port in the given mode.
+func (d *driver) findKeys(port forward.Port, mode portMode) []steal.Key {
+	all := keysOf(d.cfg.Pod, d.pod.Backend, port)
+	switch {
+	case mode == disarmed:
+		return nil
+	case !d.followsListeners(mode):
+		return all
+	}
+	ns, err := d.cfg.Pod.Net.Open()
+	var listeners []sockdiag.Socket
+	if err == nil {
+		defer ns.Close()
+		listeners, err = sockdiag.Listeners(ns)
+	}
+	if state := d.ports[port]; err != nil && state != nil && state.mode == mode {
+		return state.keys // the next poll tries again
+	}
+	return narrowKeys(all, listeners)
+}
+
+// narrowKeys returns the sorted keys for the part of the traffic of keys that has a listener.
+func narrowKeys(keys []steal.Key, listeners []sockdiag.Socket) (narrowed []steal.Key) {
+	var heard []steal.Key
+	for _, l := range listeners {
+		heard = append(heard, steal.TCPKey(l.Local))
+		if l.DualStack && l.Local.Addr() == netip.IPv6Unspecified() {
+			heard = append(heard, steal.AnyAddress(l.Local.Port())[0])
+		}
+	}
+	for _, k := range keys {
+		for _, h := range heard {
+			if h == k || h == k.Wildcard() {
+				narrowed = append(narrowed, k)
+			} else if h.Wildcard() == k {
+				narrowed = append(narrowed, h)
+			}
+		}
+	}
+	slices.SortFunc(narrowed, func(a, b steal.Key) int { return a.Addr.Compare(b.Addr) })
+	return slices.Compact(narrowed)
+}
+
+// warnUnheard tells the owner of a filter that its port refuses all callers.
+func (d *driver) warnUnheard(r *routeState) {
+	if !d.ports[r.Port].isUnheard() {
+		return
+	}
+	w := forward.Warning{Message: fmt.Sprintf("a pod's application does not listen on port %d, so it refuses your requests too", r.Port.Number)}
+	if r.Transport == forward.Carrier { // Telepresence has no such flag
+		w.Hint = "they reach you again once it listens; to stand in for it, start again with --all"
+	}
+	d.pod.Warn(r.Target, w)
+}
