@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 }
 
 // A route leads through the filtered port to the application or to the local process.
-// Only one of them listens at a time, so a misrouted request fails.
+// Only one of them runs a suite's server, so a misrouted request fails.
 type route struct {
 	*harness.Cluster
 	// Either developer or path selects the route.
@@ -52,12 +52,17 @@ func TestFilteredPort(t *testing.T) {
 	}
 
 	t.Run("source address", func(t *testing.T) { checkSourceAddress(t, c) })
-	t.Run("unmatched", route{c, "other", "/", func() (net.Listener, error) {
+	toApp := route{c, "other", "/", func() (net.Listener, error) {
 		return netns.Listen(t.Context(), c.Pod.NS, "tcp", c.V4.Addr().String())
-	}}.runSuites)
-	t.Run("matched", route{c, matchedDeveloper, matchedPath, func() (net.Listener, error) {
-		return net.Listen("tcp", fmt.Sprint("127.0.0.1:", local))
-	}}.runSuites)
+	}}
+	t.Run("unmatched", toApp.runSuites)
+	t.Run("matched", func(t *testing.T) {
+		// Without an application, the port would refuse. It also judges the frames that belong to no request.
+		serveHTTP(t, toApp.listen(t), func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusMisdirectedRequest) })
+		route{c, matchedDeveloper, matchedPath, func() (net.Listener, error) {
+			return net.Listen("tcp", fmt.Sprint("127.0.0.1:", local))
+		}}.runSuites(t)
+	})
 }
 
 func (r route) runSuites(t *testing.T) {

@@ -63,8 +63,7 @@ func TestFiltersShareAPort(t *testing.T) {
 	if err := bob.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	// A request on caller's open stream would wait for the resume timeout. On new
-	// connections, the first returns once the client is absent, the second once it is marked so.
+	// The first returns once the client is absent, the second once it is marked so.
 	for range 2 {
 		wait.For(t, waitTimeout, "the filter of a dead client is skipped", func() error {
 			fresh := newReusingCaller(t, c.V4)

@@ -136,7 +136,7 @@ func (sp *splicer) copyToStream() error {
 		if retain {
 			retain = sp.retainEarly(p)
 		}
-		if sp.keeper != nil && sp.holdBack(p) {
+		if sp.holdBack(p) {
 			buffers.put(buf)
 			return errAbsent
 		}

@@ -158,9 +158,7 @@ func (f *framing) hasAmbiguousCoding(http10 bool) bool {
 }
 
 func (h *Head) parseFields(b []byte, http10 bool) (f framing, err error) {
-	for len(b) > 0 {
-		line, rest, folded := cutFoldedLine(b)
-		b = rest
+	for line, rest, folded := cutFoldedLine(b); len(line) > 0; line, rest, folded = cutFoldedLine(rest) {
 		field, ok := parseField(line)
 		switch {
 		case !ok || folded:

@@ -31,8 +31,11 @@
 //
 // If a port has a filter or a probe rule, package httproute serves its connections. Each
 // request goes to the first of: a probe rule, a filter, the intercept of the whole port,
-// the application. All other connections are never parsed. When a port needs no more routing or
-// the agent stops or yields, callers are asked to reconnect between requests.
+// the application. Callers are asked to reconnect, between requests, only when the agent stops or
+// yields, or under overload.
+//
+// Any other connection to a client is only followed. If that client is away or its intercept ends,
+// an idle HTTP/1 connection goes on with the router, and all others end.
 //
 // Catches and wiretaps take no part in routing. Package tap serves them from copies, and this
 // package only carries each copy to its client, on a stream of its own.

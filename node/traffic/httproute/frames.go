@@ -23,6 +23,7 @@ const (
 const (
 	http2Preface = http2.ClientPreface
 	maxStreamID  = 1<<31 - 1
+	maxWindow    = 1<<31 - 1
 	maxFrameSize = 1<<24 - 1
 
 	// maxFieldBlock bounds the bytes of a head that are decoded, and the table that compresses heads.
@@ -77,6 +78,8 @@ func (f *frame) hasValidSize() bool {
 	switch n := len(f.payload); f.kind {
 	case http2.FrameRSTStream, http2.FrameWindowUpdate:
 		return n == 4
+	case http2.FramePriority:
+		return n == 5
 	case http2.FramePing:
 		return n == 8
 	case http2.FrameGoAway:
@@ -101,8 +104,8 @@ func isSettingsFrame(b []byte) bool {
 // it to their receiver to judge them.
 type frameReader struct {
 	src io.Reader
-	// maxSize limits the payload of a frame. It may grow during a read.
-	maxSize atomic.Int64
+	// maxSize limits the payload of a frame, and maxTable the table that compresses heads. They may grow during a read.
+	maxSize, maxTable atomic.Int64
 	// buf[start:] is read but not consumed.
 	buf   []byte
 	start int
@@ -117,15 +120,20 @@ type frameReader struct {
 
 func newFrameReader(src io.Reader) *frameReader {
 	r := &frameReader{src: src, buf: make([]byte, 0, minReadBuffer)}
-	r.maxSize.Store(defaultFrameSize)
+	r.allow(defaultFrameSize, defaultTableSize)
 	r.decoder = hpack.NewDecoder(defaultTableSize, func(field hpack.HeaderField) {
 		if r.decoded <= maxFieldBlock {
 			r.decoded += int(field.Size())
 			r.frame.fields = append(r.frame.fields, field)
 		}
 	})
-	r.decoder.SetAllowedMaxDynamicTableSize(maxFieldBlock)
 	return r
+}
+
+// allow raises the limits. They never fall, because frames may be on their way.
+func (r *frameReader) allow(frameSize, tableSize int) {
+	r.maxSize.Store(max(r.maxSize.Load(), int64(frameSize)))
+	r.maxTable.Store(max(r.maxTable.Load(), int64(min(tableSize, maxFieldBlock))))
 }
 
 // buffered returns the input that has not been consumed. After an error, it starts with the frame that failed.
@@ -235,6 +243,7 @@ func (r *frameReader) parsePayload() error {
 }
 
 func (r *frameReader) decode(block []byte) error {
+	r.decoder.SetAllowedMaxDynamicTableSize(uint32(r.maxTable.Load()))
 	// A block may start with two updates of the table's size, but package hpack accepts only one.
 	n := sizeUpdateLength(block)
 	for _, part := range [][]byte{block[:n], block[n:]} {

@@ -69,7 +69,7 @@ func (s *serveState) serveHTTP2(ctx context.Context, e *earlyConn, upgraded bool
 	c := &http2Conn{serveState: s, ctx: ctx, to: s.router.Default(), appStreams: map[uint32]halves{}, lastAllowed: maxStreamID}
 	c.changed.L = &c.mu
 	c.caller, c.app = c.newPeer(), c.newPeer()
-	c.app.in.maxSize.Store(maxFrameSize)
+	c.app.in.allow(maxFrameSize, maxFieldBlock) // after an upgrade, it knows settings that the router has not seen
 	c.caller.attach(s.caller, s.in.Buffered())
 	switch {
 	case upgraded:
@@ -269,8 +269,7 @@ func (c *http2Conn) stopCheckingLocked(dst *http2Peer, unreadable bool) {
 	c.endDiversionsLocked()
 	switch {
 	case c.alone:
-		c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(http2.ErrCodeProtocol)))
-		c.caller.finish(endClose)
+		c.closeLocked(http2.ErrCodeProtocol)
 	case unreadable && c.isMixed():
 		// dst has another table than the sender's, and might read other fields. No table has the index 0.
 		dst.sendBlock(http2.FrameHeaders, 0, c.lastStream+2, []byte{0x80})
@@ -432,7 +431,7 @@ func (c *http2Conn) fromAppLocked(f *frame) {
 	switch {
 	case f.kind == http2.FrameSettings && !f.isAck():
 		c.app.applySettings(f)
-		c.caller.in.maxSize.Store(max(c.caller.in.maxSize.Load(), int64(c.app.frameSize)))
+		c.caller.in.allow(c.app.frameSize, c.app.tableSize)
 		c.greeted = true
 		defer c.sendNoticeLocked()
 	case f.kind == http2.FrameSettings && c.dropAppAck:
@@ -498,6 +497,13 @@ func (c *http2Conn) sendGoAwayLocked(last uint32, reason []byte) {
 	c.caller.send(http2.FrameGoAway, 0, 0, slices.Concat(encodeNumber(c.lastAllowed), reason))
 }
 
+// closeLocked ends the connection in the router's own name.
+func (c *http2Conn) closeLocked(code http2.ErrCode) {
+	c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(code)))
+	c.caller.finish(endClose)
+	c.app.finish(endClose)
+}
+
 // askToReconnectLocked tells the caller to open no more streams, and closes the connection once it stays idle.
 func (c *http2Conn) askToReconnectLocked() {
 	if c.leaving {
@@ -526,9 +532,7 @@ func (c *http2Conn) closeWhenIdle() {
 			case idleAt != c.lastStream:
 				idleAt = c.lastStream
 			default:
-				c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(http2.ErrCodeNo)))
-				c.caller.finish(endClose)
-				c.app.finish(endClose)
+				c.closeLocked(http2.ErrCodeNo)
 			}
 		})
 		select {

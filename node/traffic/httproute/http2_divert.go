@@ -60,8 +60,8 @@ type stream struct {
 	request, response flow
 	isBusy            bool
 	isHEAD, isGRPC    bool
-	// answered is set once a final response is queued.
-	answered bool
+	// answered is set once a final response is queued, and isReset once a reset is.
+	answered, isReset bool
 }
 
 // A flow is one direction of a diverted stream.
@@ -135,12 +135,15 @@ func (c *http2Conn) divertLocked(f *frame, d Decision) {
 		c.streams, c.links = map[uint32]*stream{}, map[Destination]*link{}
 	}
 	c.lastDiverted = f.stream
-	c.caller.in.maxSize.Store(maxFrameSize) // the application can judge a frame's size without ending the routing
 	c.greetLocked()
 	if !d.Diverted && c.router.IsApplication(d.To) {
 		c.askToReconnectLocked() // a new connection would be the application's own
 	}
-	if len(c.streams) >= 2*maxDivertedStreams { // the caller does not even read the refusals
+	switch {
+	case len(f.payload) > 0 && f.number() == f.stream: // it depends on itself
+		c.caller.sendReset(f.stream, http2.ErrCodeProtocol)
+		return
+	case len(c.streams) >= min(c.app.maxStreams, 2*maxDivertedStreams): // the latter if the caller does not read its refusals
 		c.caller.sendReset(f.stream, http2.ErrCodeRefusedStream)
 		return
 	}
@@ -190,22 +193,44 @@ func (c *http2Conn) divertedFromCallerLocked(f *frame) {
 	}
 	s := c.streams[f.stream]
 	switch {
+	case f.kind == http2.FrameHeaders && f.field(":method") != "" && (s == nil || s.request.ended):
+		c.closeLocked(http2.ErrCodeProtocol) // a new request with an old ID
+	case s == nil && f.kind == http2.FrameData:
+		c.caller.sendReset(f.stream, http2.ErrCodeStreamClosed)
 	case s == nil:
 	case f.kind == http2.FrameRSTStream:
 		c.removeLocked(s, http2.ErrCode(f.number()))
 	case f.kind == http2.FrameWindowUpdate:
-		s.response.credit += int(f.number())
+		c.creditResponseLocked(s, int(f.number()))
+	case f.kind != http2.FrameData && f.kind != http2.FrameHeaders:
 	case s.request.ended:
+		c.abortStreamLocked(s, http2.ErrCodeStreamClosed)
 	case s.link == nil:
 		s.request.ended = f.endsStream()
 	case f.kind == http2.FrameHeaders:
 		c.queueLocked(s, &s.request, f.kind, f.flags, encodeFields(nil, f.fields))
 		c.limitQueuedLocked(s)
-	case f.kind == http2.FrameData:
+	default:
 		c.caller.sendCredit(s.id, f.flowSize()-len(f.payload))
 		c.queueLocked(s, &s.request, f.kind, f.flags, bytes.Clone(f.payload))
 		c.limitQueuedLocked(s)
 	}
+}
+
+func (c *http2Conn) creditResponseLocked(s *stream, n int) {
+	s.response.credit += n
+	switch {
+	case n == 0:
+		c.abortStreamLocked(s, http2.ErrCodeProtocol)
+	case c.caller.streamWindow+s.response.credit > maxWindow:
+		c.abortStreamLocked(s, http2.ErrCodeFlowControl)
+	}
+}
+
+// abortStreamLocked resets s at once.
+func (c *http2Conn) abortStreamLocked(s *stream, code http2.ErrCode) {
+	c.caller.sendReset(s.id, code)
+	c.removeLocked(s, http2.ErrCodeCancel)
 }
 
 // queueLocked adds a frame to a flow of s, and keeps payload.
@@ -267,7 +292,7 @@ func (c *http2Conn) failLocked(s *stream, status int, text string) {
 // resetLocked resets s after the response so far. The destination must be done with it.
 func (c *http2Conn) resetLocked(s *stream, code http2.ErrCode) {
 	c.queueLocked(s, &s.response, http2.FrameRSTStream, 0, encodeNumber(uint32(code)))
-	s.request.ended = true
+	s.isReset = true
 }
 
 // detachLocked ends the destination's part in s, with the given code if it has the stream open.
@@ -307,19 +332,17 @@ func (c *http2Conn) removeLocked(s *stream, code http2.ErrCode) {
 func (c *http2Conn) removeIfDoneLocked(s *stream) {
 	switch {
 	case !s.response.isDone() || c.streams[s.id] == nil:
-	case s.request.isDone():
+	case s.request.isDone(), s.isReset:
 		c.removeLocked(s, http2.ErrCodeNo)
 	case s.link == nil:
-		c.caller.sendReset(s.id, http2.ErrCodeNo) // nobody wants the rest of the request
-		c.removeLocked(s, http2.ErrCodeNo)
+		c.abortStreamLocked(s, http2.ErrCodeNo) // nobody wants the rest of the request
 	}
 }
 
 // endDiversionsLocked resets all diverted streams, and closes their links.
 func (c *http2Conn) endDiversionsLocked() {
 	for _, s := range c.streams {
-		c.caller.sendReset(s.id, http2.ErrCodeInternal)
-		c.removeLocked(s, http2.ErrCodeCancel)
+		c.abortStreamLocked(s, http2.ErrCodeInternal)
 	}
 	for _, l := range c.links {
 		c.retireLocked(l)

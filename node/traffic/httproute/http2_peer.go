@@ -42,8 +42,8 @@ type http2Peer struct {
 	// hasSettings is set once the peer has sent its first settings.
 	hasSettings bool
 	// window is that of the connection, for data to the peer.
-	window                                            int
-	streamWindow, frameSize, maxStreams, maxFieldList int
+	window                                                       int
+	streamWindow, frameSize, tableSize, maxStreams, maxFieldList int
 }
 
 func (c *http2Conn) newPeer() *http2Peer {
@@ -74,6 +74,8 @@ func (p *http2Peer) applySettings(f *frame) {
 			p.maxStreams = value
 		case http2.SettingMaxHeaderListSize:
 			p.maxFieldList = value
+		case http2.SettingHeaderTableSize:
+			p.tableSize = value
 		case http2.SettingMaxFrameSize:
 			p.frameSize = value
 		}
