@@ -69,6 +69,8 @@ type tunnelSuite struct {
 	nginx bool
 	// filtered replaces the intercept of the whole port by many with filters.
 	filtered bool
+	// caught replaces the intercept by a catch, and puts nginx into the pod.
+	caught bool
 	// link, if set, lies between the laptop and the cluster.
 	link netsim.Rule
 	// kubernetes replaces "trivet dev" by a cluster of which the laptop reaches only the API server.
@@ -140,7 +142,8 @@ func tunnelSuites(short, all bool) []tunnelSuite {
 	suites := append(loopbackSuites(window), distanceSuite(longWindow))
 	if all {
 		suites = slices.Concat(suites, stressSuites(longWindow), stallSuites(longWindow/2), filterSuites(2*window),
-			[]tunnelSuite{neighbourSuite(2*longWindow, true), neighbourSuite(2*longWindow, false)}, runSuites(int(1024*window.Seconds())))
+			[]tunnelSuite{catchSuite(2 * window), neighbourSuite(2*longWindow, true), neighbourSuite(2*longWindow, false)},
+			runSuites(int(1024*window.Seconds())))
 	}
 	// Kubernetes comes last, because it uses CPU time until the end of the run.
 	return slices.Concat(suites, apiServerSuites(window, false), apiServerSuites(window, true))

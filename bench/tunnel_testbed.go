@@ -80,6 +80,8 @@ type testbed struct {
 	// devPID is the process of "trivet dev", and config the environment entry that selects it.
 	devPID int
 	config string
+	// catch is the process of the catch, if there is one.
+	catch *launch.Process
 	// prepare, if set, is called before each measurement.
 	prepare func(context.Context) error
 	// statusRequests counts the calls to nginxRequests.
@@ -107,6 +109,9 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 	}
 	if err := t.createNetwork(s.link); err != nil {
 		return err
+	}
+	if s.caught {
+		return t.startCatch(ctx)
 	}
 	if err := t.startLocal(ctx, s); err != nil {
 		return err

@@ -48,6 +48,7 @@ The API server case compares trivet with kubectl port-forward. Run it in the sou
   link        latency during a bulk transfer at 20 Mbit/s and 40 ms RTT
   loss        one stream at 50 ms RTT and 0.1% packet loss
   filter      node CPU for requests that match none of 50 filters, against proxies
+  catch       the rate of a saturated nginx during a catch that matches nothing
   neighbour   the delay of such requests while another pod saturates the CPUs
   run         startup time of "trivet run", and outbound against inbound throughput
   modes       throughput with --docker and --hosts, against network namespaces

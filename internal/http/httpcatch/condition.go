@@ -164,7 +164,12 @@ func (c *Condition) Match(o Outcome) bool { return o.Duration >= c.slowerThan &&
 
 // MatchStatus is like Match, but ignores the duration.
 func (c *Condition) MatchStatus(o Outcome) bool {
-	return len(c.statuses) == 0 || slices.ContainsFunc(c.statuses, o.has)
+	for _, status := range c.statuses { // slices.ContainsFunc would allocate
+		if o.has(status) {
+			return true
+		}
+	}
+	return len(c.statuses) == 0
 }
 
 // has reports whether a canonical status describes o.
@@ -184,15 +189,17 @@ func (o Outcome) has(status string) bool {
 	case o.GRPC && unanswered:
 		return status == code.Code_CANCELLED.String() || status == code.Code_DEADLINE_EXCEEDED.String()
 	}
-	return status == strconv.Itoa(o.Status)
+	return status == string(strconv.AppendInt(make([]byte, 0, len("200")), int64(o.Status), 10)) // which does not allocate
 }
 
 // findCode returns the gRPC code that the caller sees, if the application has determined it.
 func (o Outcome) findCode() (_ code.Code, ok bool) {
-	switch number, err := strconv.ParseUint(o.GRPCStatus, 10, 31); {
-	case err == nil:
-		return code.Code(number), true
-	case o.GRPC && o.Ending == carrierv1.Caught_ENDING_DROPPED:
+	if o.GRPCStatus != "" { // an error would allocate for every other exchange
+		if number, err := strconv.ParseUint(o.GRPCStatus, 10, 31); err == nil {
+			return code.Code(number), true
+		}
+	}
+	if o.GRPC && o.Ending == carrierv1.Caught_ENDING_DROPPED {
 		return code.Code_UNAVAILABLE, true
 	}
 	return code.Code_OK, false

@@ -80,8 +80,8 @@ type Reader struct {
 	request http1.Request
 	// now is the time of the latest packet, checked that of the last periodic check, and dropped
 	// the time until which packets may have been lost.
-	now, checked, dropped  time.Time
-	sawHTTP bool
+	now, checked, dropped time.Time
+	sawHTTP               bool
 }
 
 // NewReader returns a Reader that has yet to run.
