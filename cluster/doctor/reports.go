@@ -31,12 +31,11 @@ var nodeHints = map[string]string{
 	"disk":   "repair the disk of the node's state directory; if it is full, free space or lower modules.retention.sizeMiB",
 	"overload": "look for a flood of intercepted pods; " +
 		"if the traffic is real, raise the node's CPU request or memory limit (node.resources in the chart), or its limit of open files",
-	"source-address": "make the network plug-in attach its cgroup programs alongside others, " +
-		"and run each application in a cgroup of its own",
-	"process":     "see the node's log and `trivet admin actors --node NODE`; restart the node if this persists",
-	"sink":        "repair the sink's disk, database or settings; `trivet module status NAME` has the details",
-	"logging":     "repair whatever reads the node's standard error, such as journald or the container runtime",
-	"supervision": "the node tries again by itself; the details are in its log: `trivet debug logs --node NODE`",
+	"source-address": "make the network plug-in attach its cgroup programs alongside others",
+	"process":        "see the node's log and `trivet admin actors --node NODE`; restart the node if this persists",
+	"sink":           "repair the sink's disk, database or settings; `trivet module status NAME` has the details",
+	"logging":        "repair whatever reads the node's standard error, such as journald or the container runtime",
+	"supervision":    "the node tries again by itself; the details are in its log: `trivet debug logs --node NODE`",
 	"workloads": "start containerd, or correct its socket (node.containerdSocket in the chart) or the workload file; " +
 		"the node's log has the error",
 }

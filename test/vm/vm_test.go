@@ -38,14 +38,14 @@ func TestProgramsLoad(t *testing.T) {
 	}
 }
 
-// TestKernels runs the user's story, the demo and the tests of tracing and the built-in modules on each kernel.
+// TestKernels runs the user's story, the demo and the tests of takeovers, tracing and the built-in modules on each kernel.
 func TestKernels(t *testing.T) {
 	needs.Proof(t)
 	for _, k := range kernels {
 		t.Run(k.name, func(t *testing.T) {
 			compiler := map[string]string{"amd64": "x86_64-linux-gnu-gcc", "arm64": "aarch64-linux-gnu-gcc"}[k.arch]
 			needs.Programs(t, machines[k.arch].emulator, compiler)
-			packages := []string{"test/vm/guest"}
+			packages := []string{"test/vm/guest", "node/traffic/takeover"}
 			if k.missing[feature.Modules] == "" {
 				packages = append(packages, "test/builtins")
 			}

@@ -10,7 +10,7 @@ import (
 )
 
 // The ways in which an existing connection stops bypassing an intercept.
-const endedByMove, endedByGoAway, endedByClose, endedByReset = "move", "goaway", "close", "kill"
+const endedByMove, endedByGoAway, endedByReset = "move", "goaway", "kill"
 
 var stateLabels = map[nodev1.PodState]string{
 	nodev1.PodState_POD_STATE_INTERCEPTED: "intercepted",
@@ -40,7 +40,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Help: "Ports whose new connections are stolen.",
 		}),
 	}
-	for _, mode := range []string{endedByMove, endedByGoAway, endedByClose, endedByReset} {
+	for _, mode := range []string{endedByMove, endedByGoAway, endedByReset} {
 		m.existing.WithLabelValues(mode)
 	}
 	return m

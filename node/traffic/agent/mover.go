@@ -64,8 +64,8 @@ type mover struct {
 type oldConn struct {
 	steal.ExistingConn
 	kind takeover.Kind
-	// left is set once the mover only waits for the connection to end.
-	left bool
+	// watched is set if the socket has the watcher's filter.
+	watched bool
 	// requests counts the HTTP/1 requests that have passed.
 	requests int
 	// err says why the connection cannot be watched, or why its last move has failed.
@@ -79,7 +79,7 @@ type oldConn struct {
 
 // isImmovable reports whether the routes miss the traffic of c, and will go on missing it.
 func (c *oldConn) isImmovable() bool {
-	return c.busyScans >= immovableScans || c.err != nil || c.kind == takeover.HTTP2
+	return c.busyScans >= immovableScans || c.err != nil || c.kind == takeover.HTTP2 || c.isOtherProtocol()
 }
 
 // isOtherProtocol reports whether the server keeps answering something that is not HTTP.
@@ -149,7 +149,7 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// run lists the connections at growing intervals, and advances them in between.
+// run lists the connections at growing intervals, and samples them in between.
 func (m *mover) run(ctx context.Context) {
 	defer m.forgetAll()
 	start, scans := time.Now(), 0
@@ -165,7 +165,7 @@ func (m *mover) run(ctx context.Context) {
 		}
 		poll = time.After(pollInterval)
 		if time.Now().Before(nextScan) {
-			m.stepAll()
+			m.sampleAll()
 			continue
 		}
 		// No connection is left and no earlier handshake can still complete, so stop polling.
@@ -224,14 +224,12 @@ func (m *mover) scanConn(existing steal.ExistingConn) {
 	switch {
 	case errors.Is(err, os.ErrClosed), m.moved[existing.From]:
 		return
-	case known && !c.left:
+	case known && c.watched:
 		c.ExistingConn = existing
 		if err == nil {
 			c.recordScan(now)
 		}
 		return
-	case known && c.err == nil:
-		return // it is ending
 	}
 	// A connection that could not be watched is tried again, because its process may have been starting.
 	c = &oldConn{ExistingConn: existing, scanned: now}
@@ -239,7 +237,7 @@ func (m *mover) scanConn(existing steal.ExistingConn) {
 	if err == nil {
 		err = m.watchLocked(c, takeover.Socket(fd))
 	}
-	c.left, c.err = err != nil, err
+	c.watched, c.err = err == nil, err
 	if err == nil {
 		m.reconnector.Add(c.From, c.Dup)
 	}
@@ -277,15 +275,10 @@ func (m *mover) startWatcherLocked() error {
 	return nil
 }
 
-func (m *mover) leaveLocked(c *oldConn) {
-	c.left = true
+func (m *mover) forgetLocked(c *oldConn) {
 	if m.watcher != nil {
 		m.watcher.Forget(c.Cookie)
 	}
-}
-
-func (m *mover) forgetLocked(c *oldConn) {
-	m.leaveLocked(c)
 	if m.conns[c.Cookie] == c {
 		delete(m.conns, c.Cookie)
 	}
@@ -298,8 +291,12 @@ func (m *mover) forgetAll() {
 	for _, c := range m.conns {
 		m.forgetLocked(c)
 		// With ErrFiltered, the socket's filter is not the mover's to remove.
-		if !errors.Is(c.err, takeover.ErrFiltered) {
-			_ = withSocket(c.ExistingConn, func(s takeover.Socket) error { s.Unwatch(); return nil })
+		if errors.Is(c.err, takeover.ErrFiltered) {
+			continue
+		}
+		if fd, err := c.Dup(); err == nil {
+			takeover.Socket(fd).Unwatch()
+			takeover.Socket(fd).Close()
 		}
 	}
 	if m.watcher != nil {
@@ -308,30 +305,13 @@ func (m *mover) forgetAll() {
 	}
 }
 
-func withSocket(c steal.ExistingConn, use func(takeover.Socket) error) error {
-	fd, err := c.Dup()
-	if err != nil {
-		return err
-	}
-	defer takeover.Socket(fd).Close()
-	return use(takeover.Socket(fd))
-}
-
-// stepAll asks for the next segment of each connection that is not known to be HTTP/1. If a rule takes
-// whole connections, it also closes those that are not HTTP and idle, so that their callers reconnect.
-func (m *mover) stepAll() {
+// sampleAll asks for the next segment of each connection that is not known to be HTTP/1.
+func (m *mover) sampleAll() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	takesPort := slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return !r.SharesPort() })
 	for _, c := range m.conns {
-		if c.left || c.kind == takeover.Request {
-			continue
-		}
-		m.watcher.Sample(c.Cookie)
-		mayClose := takesPort && c.kind == takeover.Opaque && m.watcher.IsAnswered(c.Cookie)
-		if mayClose && withSocket(c.ExistingConn, takeover.Socket.CloseIdle) == nil {
-			m.cfg.Metrics.existing.WithLabelValues(endedByClose).Inc()
-			m.leaveLocked(c)
+		if c.watched && c.kind != takeover.Request {
+			m.watcher.Sample(c.Cookie)
 		}
 	}
 	m.publishLocked()

@@ -24,7 +24,7 @@ func (m *mover) handle(e takeover.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c := m.conns[e.Cookie]
-	isWatched := c != nil && !c.left
+	isWatched := c != nil && c.watched
 	switch {
 	case e.Hold != nil && isWatched && slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return mayTake(r, e) }):
 		m.startMoveLocked(c, e.Hold)

@@ -60,9 +60,9 @@ func (m *mover) warn() {
 				})
 			default:
 				m.pod.Warn(r.Target, forward.Warning{
-					Message: fmt.Sprintf("some older connections to port %d are streams, such as WebSockets, and stay with the pod",
+					Message: fmt.Sprintf("some older connections to port %d are streams or not HTTP, and stay with the pod",
 						r.Port.Number),
-					Hint: "if one of them is yours, reconnect",
+					Hint: "if you need one of them, make its caller reconnect",
 				})
 			}
 		}

@@ -15,7 +15,7 @@ func TestOnlyLastingTrafficIsReported(t *testing.T) {
 		"cs.cs.cs": {},
 		"cb.":      {},
 		"sss...":   {immovable: true},
-		"b..b":     {otherProtocol: true},
+		"b..b":     {immovable: true, otherProtocol: true},
 	} {
 		c, now := &oldConn{kind: takeover.Opaque}, takeover.Progress{}
 		for _, scan := range scans {

@@ -39,6 +39,8 @@
 // that answers a request which it has seen. The kernel then accepts its GOAWAY frame only if the
 // server has written nothing since the end of a frame, and checks that under the socket's lock.
 //
+// Connections of other protocols are left alone: nothing shows when they could be closed.
+//
 // # Requirements
 //
 // The package needs Linux 5.10 with BTF, CAP_NET_ADMIN, CAP_NET_RAW, and CAP_SYS_ADMIN or CAP_BPF

@@ -5,7 +5,6 @@ package takeover
 import (
 	"errors"
 	"os"
-	"time"
 	"unsafe"
 
 	"github.com/cilium/ebpf"
@@ -14,9 +13,6 @@ import (
 
 // ErrBusy reports that a connection is in the middle of an exchange. A later attempt may succeed.
 var ErrBusy = errors.New("connection is busy")
-
-// quietTime is the silence after which a connection that is not HTTP counts as idle.
-const quietTime = time.Second
 
 // A Socket is a duplicate of the descriptor with which a server has accepted a TCP connection.
 // Close it promptly: until then, the server cannot close the connection.
@@ -38,31 +34,19 @@ func (s Socket) attach(filter *ebpf.Program) error {
 type Progress struct{ Sent, Received uint64 }
 
 // state is the kernel's state of a connection.
-type state struct {
-	*unix.TCPInfo
-	unread int
-}
+type state struct{ *unix.TCPInfo }
 
 func (s Socket) state() (state, error) {
 	info, err := unix.GetsockoptTCPInfo(int(s), unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil {
-		return state{}, os.NewSyscallError("get TCP_INFO", err)
-	}
-	unread, err := unix.IoctlGetInt(int(s), unix.SIOCINQ)
-	return state{info, unread}, os.NewSyscallError("get SIOCINQ", err)
+	return state{info}, os.NewSyscallError("get TCP_INFO", err)
 }
 
 func (st state) progress() Progress {
 	return Progress{Sent: st.Bytes_sent - st.Bytes_retrans, Received: st.Bytes_received}
 }
 
-// isAnswered reports whether no data is queued and the server has sent last.
-func (st state) isAnswered() bool {
-	drained := st.unread == 0 && st.Unacked == 0 && st.Notsent_bytes == 0
-	return st.State == unix.BPF_TCP_ESTABLISHED && drained && (st.Bytes_received == 0 || st.hasSentLast())
-}
-
-// hasSentLast is true too if both sides have sent within one clock tick.
+// hasSentLast reports whether the server has sent after the caller. It is true too if
+// both sides have sent within one clock tick.
 func (st state) hasSentLast() bool {
 	return st.Bytes_sent > 0 && st.Last_data_sent <= st.Last_data_recv
 }
@@ -80,8 +64,6 @@ func (st state) sendScale() uint32 {
 	return send
 }
 
-func (st state) isQuiet() bool { return time.Duration(st.Last_data_sent)*time.Millisecond >= quietTime }
-
 // Progress returns the counters of the connection.
 func (s Socket) Progress() (Progress, error) {
 	st, err := s.state()
@@ -89,19 +71,6 @@ func (s Socket) Progress() (Progress, error) {
 		return Progress{}, err
 	}
 	return st.progress(), nil
-}
-
-// CloseIdle ends the connection as a server's idle timeout would, with a FIN, if the server has
-// answered and then been quiet. Otherwise it returns ErrBusy.
-func (s Socket) CloseIdle() error {
-	st, err := s.state()
-	if err != nil {
-		return err
-	}
-	if !st.isAnswered() || !st.isQuiet() {
-		return ErrBusy
-	}
-	return os.NewSyscallError("shutdown", unix.Shutdown(int(s), unix.SHUT_RDWR))
 }
 
 // getOption calls getsockopt and returns the resulting length.

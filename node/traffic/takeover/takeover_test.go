@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"trivet/internal/sys/sockutil"
 	"trivet/test/kit/wait"
@@ -248,21 +247,4 @@ func TestPoolWithoutPauses(t *testing.T) {
 		})
 	}
 	callers.Wait()
-}
-
-func TestCloseIdle(t *testing.T) {
-	c := newFixture(t).connect(hosts[0]).watch()
-	closeIdle := func() error { return sockutil.WithFD(c.server, func(fd int) error { return Socket(fd).CloseIdle() }) }
-	cookie := sockutil.Cookie(c.server)
-	c.send(get("/slow", ""))
-	if err := closeIdle(); !errors.Is(err, ErrBusy) || c.watcher.IsAnswered(cookie) {
-		t.Fatalf("before the response: CloseIdle() = %v, IsAnswered() = %t", err, c.watcher.IsAnswered(cookie))
-	}
-	close(c.release)
-	c.expect("application /slow ")
-	wait.Until(t, "the response is acknowledged", func() bool { return c.watcher.IsAnswered(cookie) })
-	wait.For(t, time.Minute, "the connection is idle", closeIdle)
-	if _, err := c.in.ReadByte(); !errors.Is(err, io.EOF) {
-		t.Errorf("caller read %v, want EOF", err)
-	}
 }

@@ -40,7 +40,7 @@ const (
 )
 
 // watch is struct watch of filter.bpf.c.
-type watch struct{ Start, Ack, Window, DataAck, Seen, Passed uint32 }
+type watch struct{ Start, Ack, Window, Seen uint32 }
 
 // lease is struct lease of filter.bpf.c.
 type lease struct {
@@ -202,13 +202,6 @@ func (w *Watcher) Forget(cookie uint64) {
 func (w *Watcher) lookup(cookie uint64) (state watch) {
 	_ = w.kernel.Watches.Lookup(cookie, &state)
 	return state
-}
-
-// IsAnswered reports whether the caller has sent data since Watch, and has received
-// data after that. Unlike the times in TCP_INFO, it is exact within a clock tick.
-func (w *Watcher) IsAnswered(cookie uint64) bool {
-	state := w.lookup(cookie)
-	return state.Passed != 0 && state.Ack != state.DataAck
 }
 
 // Serve calls handle for each Event, until ctx is done and all holds are closed. Requests wait for

@@ -28,8 +28,7 @@ struct watch {
 	__u32 start;	/* sequence number of the last request */
 	__u32 ack;	/* the caller's highest acknowledgment, once seen is set */
 	__u32 window;	/* what the caller offered with it */
-	__u32 data_ack;	/* acknowledgment in the last segment whose payload passed, once passed is set */
-	__u32 seen, passed;
+	__u32 seen;
 };
 
 /* The node's permission to hold requests. Must match lease in watcher.go. */
@@ -278,8 +277,6 @@ int trivet_takeover(struct __sk_buff *skb)
 		if (!bpf_map_delete_elem(&trivet_wanted, &cookie))
 			copy(&s, SAMPLE, SAMPLE_SIZE);
 	}
-	w->data_ack = s.ack;
-	w->passed = 1;
 	return PASS;
 }
 
