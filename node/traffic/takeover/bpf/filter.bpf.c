@@ -10,6 +10,7 @@
 #define MAX_METHOD 16
 /* A head that does not end within this many bytes may have a key. */
 #define MAX_SEARCH 4096
+#define SEARCH_STEP 128
 #define RING_SIZE (4 << 20)
 /* Must match maxHead in watcher.go. */
 #define MAX_HEAD 16384
@@ -176,26 +177,40 @@ static __always_inline int starts_like_request(struct segment *s)
 	return 0;
 }
 
+enum { FOUND_NOTHING, FOUND_NAME, FOUND_END };
+
 /*
- * head_may_have_key searches the scratch record's first n bytes for the start of the name "trivet",
- * which every form of a key has. It is global so that the verifier follows its loop only once.
+ * search looks at the scratch record's first n bytes from one step on. It finds the end of a head, or
+ * the start of the name "trivet". It is global so that the verifier follows its loop only once.
  */
-__attribute__((noinline)) int head_may_have_key(__u64 n)
+__attribute__((noinline)) int search(__u64 from, __u64 n)
 {
 	struct record *r = variable(&trivet_scratch);
 	__u32 last = 0;
 
-	if (!r)
-		return 1;
+	if (!r || from >= MAX_SEARCH)
+		return FOUND_NOTHING;
 #pragma nounroll
-	for (__u64 i = 0; i < MAX_SEARCH && i < n; i++) {
-		last = last << 8 | r->data[i];
+	for (__u64 i = 0; i < SEARCH_STEP + 3 && from + i < n; i++) {
+		last = last << 8 | r->data[from + i];
 		if ((last | 0x20202020) == ('t' << 24 | 'r' << 16 | 'i' << 8 | 'v'))
-			return 1;
+			return FOUND_NAME;
 		if (last == ('\r' << 24 | '\n' << 16 | '\r' << 8 | '\n'))
-			return 0;
+			return FOUND_END;
 	}
-	return 1;
+	return FOUND_NOTHING;
+}
+
+/* may_have_key reports whether the head of a request is not known to lack the name that every form of a key has. */
+static __always_inline int may_have_key(struct segment *s, struct record *r)
+{
+	__u64 n = load(s, 0, r->data, MAX_SEARCH);
+	int found = FOUND_NOTHING;
+
+#pragma nounroll
+	for (__u64 from = 0; from < MAX_SEARCH && from < n && found == FOUND_NOTHING; from += SEARCH_STEP)
+		found = search(from, n);
+	return found != FOUND_END;
 }
 
 /* start_hold holds a request if the node is there, and may want it. */
@@ -206,7 +221,7 @@ static __always_inline int start_hold(struct segment *s, struct lease *lease, __
 
 	if (!r || bpf_ktime_get_ns() >= lease->until)
 		return 0;
-	if (lease->only_keys && !head_may_have_key(load(s, 0, r->data, MAX_SEARCH)))
+	if (lease->only_keys && !may_have_key(s, r))
 		return 0;
 	/* The node may act on the report at once, so the hold comes first. */
 	if (bpf_map_update_elem(&trivet_holds, &s->cookie, &kind, BPF_NOEXIST))
