@@ -41,8 +41,7 @@ const (
 )
 
 var (
-	// The node is restarted after each batch of rounds, because a pod can have only 128 ports on the
-	// routing path.
+	// The node is restarted after each batch of rounds.
 	batches, batchSize = needs.Scale(1, 4), needs.Scale(8, 28)
 	rounds             = batches * batchSize
 	// significance is the probability below which an excess of losses is not taken for chance.
@@ -132,7 +131,7 @@ func TestOtherCallersLoseNothing(t *testing.T) {
 	for _, s := range f.servers {
 		seen := map[string]bool{}
 		for request := range strings.Lines(s.received.String()) {
-			if seen[request] {
+			if seen[request] && request != "/.trivet\n" { // the node's own, on each connection that it takes over
 				t.Errorf("%s got a request twice: %s", s.name, request)
 			}
 			seen[request] = true

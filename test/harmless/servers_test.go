@@ -52,8 +52,8 @@ func (o *output) String() string {
 	return o.buf.String()
 }
 
-// A server is one process in the pod. It has a port for each round of a batch, because a port stays
-// on the node's routing path after a filter, and a control port for each lane.
+// A server is one process in the pod. It has a port for each round of a batch, so that rounds
+// cannot affect each other, and a control port for each lane.
 type server struct {
 	name      string
 	firstPort int

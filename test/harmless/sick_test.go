@@ -35,8 +35,8 @@ const (
 // such a dial, which lasts 30 s.
 var stallTime = needs.Scale(7*time.Second, 40*time.Second)
 
-// The ways in which trivet can be in the path of a port.
-const control, intercepted, caught, lingering = "control", "intercepted", "caught", "lingering"
+// The ways in which trivet can have to do with a port.
+const control, intercepted, caught, formerly = "control", "intercepted", "caught", "formerly"
 
 const sickNginxConf = `daemon off;
 master_process off;
@@ -118,23 +118,15 @@ func TestSickApplication(t *testing.T) {
 		}
 		compare(t, inFlight(), "")
 
-		// trivet must accept a connection to see whose request it carries, so it cannot refuse it any more.
-		for port, got := range f.send(t, all, 1, "/", 0)() {
-			want := describeEnd(port, syscall.ECONNRESET)
-			if port.mode == control {
-				want = describeEnd(port, syscall.ECONNREFUSED)
-			}
-			if got[want] != 1 {
-				t.Errorf("%v: while the application is down: %v, want %s", port, got, want)
-			}
-		}
+		// The node learns of the closed listeners a moment later.
+		f.awaitOutcome(t, "refused")
 
 		for _, p := range f.processes {
 			if err := p.Start(); err != nil {
 				t.Fatal(err)
 			}
 		}
-		f.awaitListening(t)
+		f.awaitOutcome(t, `answered "0"`)
 		compare(t, f.send(t, all, 2, "/", 0)(), `answered "0"`)
 	})
 }
@@ -145,7 +137,7 @@ func newSickFixture(t *testing.T) *sickFixture {
 	f.cluster.Pod.Sysctl(t, "ipv4/tcp_syncookies", "0")
 	nodeArgs, listen := []string{"node", "testdata/sick.js", fmt.Sprint(backlog)}, ""
 	flags := map[string][]string{}
-	for _, mode := range []string{control, intercepted, caught, lingering} {
+	for _, mode := range []string{control, intercepted, caught, formerly} {
 		for _, kind := range [][2]string{{"node", "http1"}, {"node", "http2"}, {"node", "tcp"}, {"nginx", "http1"}, {"nginx", "http2"}} {
 			p := sickPort{server: kind[0], protocol: kind[1], mode: mode, number: 20000 + len(f.ports)}
 			f.ports, flags[mode] = append(f.ports, p), append(flags[mode], fmt.Sprintf("--port=%d:%[1]d", p.number))
@@ -179,17 +171,17 @@ func newSickFixture(t *testing.T) *sickFixture {
 	}
 	start(intercepted, `"event":"active"`, "intercept", harness.Workload, "--name=mine", "-o", "jsonl")
 	start(caught, "Waiting for requests", "catch", harness.Workload, "--count=0")
-	if err := start(lingering, `"event":"active"`, "intercept", harness.Workload, "--name=former", "-o", "jsonl").Stop(); err != nil {
+	if err := start(formerly, `"event":"active"`, "intercept", harness.Workload, "--name=former", "-o", "jsonl").Stop(); err != nil {
 		t.Fatal(err)
 	}
-	f.awaitListening(t)
+	f.awaitOutcome(t, `answered "0"`)
 	return f
 }
 
-func (f *sickFixture) awaitListening(t *testing.T) {
+func (f *sickFixture) awaitOutcome(t *testing.T, want string) {
 	for _, p := range f.ports {
-		wait.For(t, waitTimeout, p.String()+" answers", func() error {
-			if got := f.call(t.Context(), p, "/", 0); got != `answered "0"` {
+		wait.For(t, waitTimeout, p.String()+": "+want, func() error {
+			if got := f.call(t.Context(), p, "/", 0); got != want {
 				return errors.New(got)
 			}
 			return nil
@@ -318,7 +310,7 @@ func describeEnd(p sickPort, err error) string {
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, net.ErrClosed):
 		return "timed out"
 	case p.protocol == "http2":
-		return "broken" // trivet resets only the stream, because the connection may also carry a developer's
+		return "broken" // a write of Go's client can consume a reset, which its reader then takes for a close
 	case errors.Is(err, syscall.ECONNRESET):
 		return "reset"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
