@@ -20,18 +20,7 @@ import (
 	"trivet/test/kit/needs"
 )
 
-const echoNginxConf = `daemon off;
-master_process off;
-pid %[1]s/nginx.pid;
-error_log stderr;
-events { worker_connections 4096; }
-http {
-  access_log off;
-  client_body_temp_path %[1]s; proxy_temp_path %[1]s; fastcgi_temp_path %[1]s; uwsgi_temp_path %[1]s; scgi_temp_path %[1]s;
-  server { listen %[2]d; listen %[3]d; return 200 "$remote_addr $request $http_x_a $http_cookie $content_length"; }
-  server { listen %[4]d http2; listen %[5]d http2; return 200 "$remote_addr $request $http_x_a $http_cookie $content_length"; }
-}
-`
+const echoNginxServer = `server { listen %[1]d %[3]s; listen %[2]d %[3]s; return 200 "$remote_addr $request $http_x_a $http_cookie"; }`
 
 // An echoServer answers with what it has seen of a request. It has two ports, of which only one is ever intercepted.
 type echoServer struct {
@@ -53,7 +42,8 @@ func startEchoServers(t *testing.T, c *harness.Cluster) (servers []echoServer) {
 		harness.Launch(t, harness.Command{Name: "echo-" + name, Path: "/usr/bin/env", Args: args, Net: c.Pod, Quiet: true})
 	}
 	one, two, dir := add("nginx", false), add("nginx-h2", true), t.TempDir()
-	conf := writeFile(t, "nginx.conf", fmt.Sprintf(echoNginxConf, dir, one.control, one.filtered, two.control, two.filtered))
+	blocks := fmt.Sprintf(echoNginxServer, one.control, one.filtered, "") + fmt.Sprintf(echoNginxServer, two.control, two.filtered, "http2")
+	conf := writeFile(t, "nginx.conf", fmt.Sprintf(loneNginxConf, dir, blocks))
 	run("nginx", harness.NGINX.Path(t), "-c", conf, "-p", dir, "-e", "stderr")
 	one, two = add("node", false), add("node-h2", true)
 	run("node", "node", "testdata/echo.js", fmt.Sprint("http1:", one.control), fmt.Sprint("http1:", one.filtered),

@@ -38,7 +38,8 @@ var stallTime = needs.Scale(7*time.Second, 40*time.Second)
 // The ways in which trivet can have to do with a port.
 const control, intercepted, caught, formerly = "control", "intercepted", "caught", "formerly"
 
-const sickNginxConf = `daemon off;
+// loneNginxConf runs the given server blocks in one process.
+const loneNginxConf = `daemon off;
 master_process off;
 pid %[1]s/nginx.pid;
 error_log stderr;
@@ -46,7 +47,7 @@ events { worker_connections 4096; }
 http {
   access_log off;
   client_body_temp_path %[1]s; proxy_temp_path %[1]s; fastcgi_temp_path %[1]s; uwsgi_temp_path %[1]s; scgi_temp_path %[1]s;
-  server { %[2]s return 200 "0"; }
+  %[2]s
 }
 `
 
@@ -149,7 +150,8 @@ func newSickFixture(t *testing.T) *sickFixture {
 		}
 	}
 	dir := t.TempDir()
-	nginxArgs := []string{harness.NGINX.Path(t), "-c", writeFile(t, "nginx.conf", fmt.Sprintf(sickNginxConf, dir, listen)), "-p", dir, "-e", "stderr"}
+	conf := writeFile(t, "nginx.conf", fmt.Sprintf(loneNginxConf, dir, "server { "+listen+` return 200 "0"; }`))
+	nginxArgs := []string{harness.NGINX.Path(t), "-c", conf, "-p", dir, "-e", "stderr"}
 	for name, args := range map[string][]string{"node": nodeArgs, "nginx": nginxArgs} {
 		f.processes = append(f.processes, harness.Launch(t, harness.Command{
 			Name: "sick-" + name, Path: "/usr/bin/env", Args: args, Net: f.cluster.Pod, Stdout: &f.printed,
