@@ -37,8 +37,9 @@ func WatchListeners(ctx context.Context, ns *netns.Handle, closed func()) error 
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SizeofNlMsghdr},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
 	}
+	filter := &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 	if err := cmp.Or(
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}),
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter),
 		unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: destroyGroups}),
 	); err != nil {
 		return fmt.Errorf("watch listeners: %w", err)

@@ -142,14 +142,27 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 	}()
 
 	var p plan
-	for {
+	for d.awaitChange(ctx, plans, &p) {
+		var reviews map[string]*nodev1.ReviewInterceptRequest
+		if d.apply(ctx, p) {
+			reviews = d.describe(ctx, p)
+		}
+		d.found = findings{}                                              // the pod may change before the next pass
+		_ = self.Push(ctx, applied{version: p.version, reviews: reviews}) // fails only if ctx is done
+	}
+}
+
+// awaitChange waits for a reason to apply *p again, or for its replacement. It returns false once ctx is done.
+func (d *driver) awaitChange(ctx context.Context, plans <-chan plan, p *plan) bool {
+	for changed := false; !changed; {
 		var again <-chan time.Time
 		if !d.retryAt.IsZero() {
 			again = time.After(time.Until(d.retryAt))
 		}
 		count, overload, unreadable := d.watchPorts()
+		changed = true
 		select {
-		case p = <-plans:
+		case *p = <-plans:
 		case <-d.reapply:
 		case <-unreadable:
 		case <-again:
@@ -159,27 +172,16 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 			d.onPaused(err)
 		case <-count:
 			d.recordPassed()
-			if !d.hasOverloadChanged() && !d.haveListenersChanged() {
-				continue
-			}
+			changed = d.hasOverloadChanged() || d.haveListenersChanged()
 		case <-d.listeners.closed():
-			if !d.haveListenersChanged() {
-				continue
-			}
+			changed = d.haveListenersChanged()
 		case <-overload:
-			if !d.hasOverloadChanged() {
-				continue
-			}
+			changed = d.hasOverloadChanged()
 		case <-ctx.Done():
-			return
+			return false
 		}
-		var reviews map[string]*nodev1.ReviewInterceptRequest
-		if d.apply(ctx, p) {
-			reviews = d.describe(ctx, p)
-		}
-		d.found = findings{}                                              // the pod may change before the next pass
-		_ = self.Push(ctx, applied{version: p.version, reviews: reviews}) // fails only if ctx is done
 	}
+	return true
 }
 
 // watchPorts returns the channels that tell when to read the ports' counters, when an overload begins, and

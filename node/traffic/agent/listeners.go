@@ -125,7 +125,9 @@ func (d *driver) warnUnheard(r *routeState) {
 	if !d.ports[r.Port].isUnheard() {
 		return
 	}
-	w := forward.Warning{Message: fmt.Sprintf("a pod's application does not listen on port %d, so it refuses your requests too", r.Port.Number)}
+	w := forward.Warning{
+		Message: fmt.Sprintf("a pod's application does not listen on port %d, so the pod refuses your requests too", r.Port.Number),
+	}
 	if r.Transport == forward.Carrier { // Telepresence has no such flag
 		w.Hint = "they reach you again once it listens; to stand in for it, start again with --all"
 	}

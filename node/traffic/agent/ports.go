@@ -95,7 +95,10 @@ func (d *driver) checkSource(r *routeState) error {
 		return nil
 	}
 	if err := d.pod.CheckSource(); err != nil {
-		return refusal{"the application would not see the addresses of its other callers: " + err.Error(), "ask an operator to run `trivet doctor`"}
+		return refusal{
+			message: "the application would not see the addresses of its other callers: " + err.Error(),
+			hint:    "ask an operator to run `trivet doctor`",
+		}
 	}
 	return nil
 }

@@ -13,13 +13,8 @@ import (
 	"trivet/internal/http/http1"
 )
 
-// The kinds of hold of filter.bpf.c.
-const (
-	// A leasedHold ends by itself if the Watcher stalls.
-	leasedHold uint32 = iota
-	// A permanentHold outlasts even this process.
-	permanentHold
-)
+// permanentHold is PERMANENT of filter.bpf.c. Unlike the hold that the filter starts, it needs no lease.
+const permanentHold uint32 = 1
 
 // maxHeldBytes bounds the copies of a Watcher's held segments. Callers retransmit the others.
 const maxHeldBytes = 16 << 20
