@@ -34,6 +34,9 @@ type Catch struct {
 	// Limit, if positive, is the number of exchanges after which the session ignores the exchanges of
 	// all its catches.
 	Limit int
+	// Paced leaves matches on the nodes while the reader of the session's events is behind, so that the
+	// store keeps each exchange until the next call of [Session.Next] after its event.
+	Paced bool
 }
 
 // String describes the conditions, as in "status 5xx". It is empty if they are invalid.
@@ -74,6 +77,15 @@ func (f *forwarder) receiveCaught(ctx context.Context, st *carrier.Stream) {
 		st.Reset(errs.New(codes.NotFound, tunnel.ReasonRejected, "the session has no such catch"))
 		return
 	}
+	var size int64
+	var err error
+	if it.spec.Catch.Paced {
+		size, err = f.s.backlog.admit(ctx, header)
+	}
+	if err != nil {
+		return
+	}
+	defer func() { f.s.backlog.release(size) }()
 	caught, err := capture.ReadCaught(header, st)
 	if err != nil {
 		st.Reset(errs.New(codes.InvalidArgument, tunnel.ReasonRejected, "%v", err))
@@ -96,5 +108,7 @@ func (f *forwarder) receiveCaught(ctx context.Context, st *carrier.Stream) {
 		to.Port = status.Ports[0].Number
 	}
 	id := f.s.opts.Capture.Add(capture.Origin{Destination: to, Intercept: it.spec.Name, From: from, Pod: header.GetPod()}, caught)
+	f.s.backlog.add(id, size)
+	size = 0
 	it.emit(Event{Kind: EventCaught, From: from, ID: id, Start: time.Unix(0, header.GetStart())})
 }

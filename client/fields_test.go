@@ -17,6 +17,6 @@ func TestInterceptFieldsReachTheRequest(t *testing.T) {
 			func(in *InterceptSpec) { in.LocalHost = "127.0.0.2" },
 			func(in *InterceptSpec) { in.LocalHost, in.Catch = "", nil }, // a catch implies Wiretap
 		},
-		Unused: []string{"Hold", "Starting", "Dial", "Catch.Limit"}, // the client acts on these itself
+		Unused: []string{"Hold", "Starting", "Dial", "Catch.Limit", "Catch.Paced"}, // the client acts on these itself
 	}.Check(t)
 }

@@ -67,6 +67,7 @@ type Session struct {
 	opts      SessionOptions
 	api       sessionsvc.SessionsClient // fails over
 	events    *eventQueue
+	backlog   *backlog
 	forwarder *forwarder
 	carriers  *carrierSet
 	recheck   chan struct{} // wakes monitorReadiness
@@ -98,6 +99,7 @@ func OpenSession(ctx context.Context, pool *Pool, opts SessionOptions) (*Session
 		opts:        opts.withDefaults(),
 		api:         sessionsvc.NewSessionsClient(pool),
 		events:      newEventQueue(),
+		backlog:     newBacklog(),
 		recheck:     make(chan struct{}, 1),
 		awayChanged: make(chan struct{}, 1),
 		intercepts:  map[string]*Intercept{},
@@ -125,7 +127,14 @@ func (s *Session) ID() string {
 
 // Next waits for the next event. After Close, it returns the remaining events and
 // then [io.EOF].
-func (s *Session) Next(ctx context.Context) (Event, error) { return s.events.next(ctx) }
+func (s *Session) Next(ctx context.Context) (Event, error) {
+	s.backlog.finish()
+	e, err := s.events.next(ctx)
+	if e.Kind == EventCaught {
+		s.backlog.begin(e.ID)
+	}
+	return e, err
+}
 
 // Close ends the session and its intercepts on the manager, and closes its connections.
 // ctx bounds the RPC. If it fails, Close returns an error and the manager eventually

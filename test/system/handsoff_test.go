@@ -218,6 +218,21 @@ func TestCatchUnderLoad(t *testing.T) {
 	}
 }
 
+// TestCatchOfLargeBurst has more matches at once than the client keeps in memory.
+func TestCatchOfLargeBurst(t *testing.T) {
+	t.Parallel()
+	const count = 40
+	c := harness.Start(t)
+	app, _ := startEchoApp(t, c)
+	p := startCatch(t, c, echoAppPort, "--count", fmt.Sprint(count), "--save", filepath.Join(c.Dir, "burst.har"))
+	conn, body := openEcho(t, app), plantedBody(0)
+	limiter := rate.NewLimiter(50, 1) // which the node can read, and the client cannot save
+	for n := range count {
+		requireNoError(t, errors.Join(limiter.Wait(t.Context()), conn.call(fmt.Sprint("/burst/", n), "status=500", body)))
+	}
+	p.wantExit(t, 0, fmt.Sprintf("Saved %d requests", count))
+}
+
 // TestCatchBesidePipelining has callers that keep two requests in flight on older connections.
 func TestCatchBesidePipelining(t *testing.T) {
 	t.Parallel()

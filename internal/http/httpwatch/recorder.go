@@ -48,7 +48,8 @@ func (c *Conn) SetRecorder(r Recorder) { c.recorder = r }
 func (c *Conn) scan(s *http1.Scanner, id uint64, p []byte) (http1.Token, []byte) {
 	part := s.Part()
 	token, rest := s.Scan(p)
-	switch consumed := p[:len(p)-len(rest)]; {
+	consumed := p[:len(p)-len(rest)]
+	switch {
 	case id == 0:
 	case part != http1.Framing:
 		c.write(id, s.Responses, part, consumed)

@@ -77,6 +77,7 @@ func (s Spec) intercepts() (specs []client.InterceptSpec) {
 		ports = []string{""}
 	}
 	name := strings.TrimRight(fmt.Sprintf("catch-%.50s", path.Base(s.Workload)), "-._")
+	s.Paced = true // to save a large exchange takes longer than to receive it
 	for i, port := range ports {
 		spec := client.InterceptSpec{
 			Name:      name,
