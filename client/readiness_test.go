@@ -110,35 +110,54 @@ func TestMissedConnectionsAreReported(t *testing.T) {
 
 func TestMissedOlderRequestsAreReportedAfterEachPause(t *testing.T) {
 	t.Parallel()
-	for want, change := range map[string]func(*InterceptSpec){
-		"a matching request was missed": func(sp *InterceptSpec) { sp.Filter.Key = "k" },
-		"a request was missed":          func(sp *InterceptSpec) { sp.Catch, sp.LocalPort = new(Catch), 0 },
-	} {
-		f, s := startSession(t, func(o *SessionOptions) { o.Capture = new(capture.Store) })
-		it := interceptTo(t, s, 8080, change)
-		report := func(pause time.Duration, count uint64, reason string) {
-			s.mu.Lock()
-			it.passedAt = time.Now().Add(-pause)
-			s.mu.Unlock()
-			m := &carrierv1.Missed{Intercept: it.ID(), Count: count, Reason: reason}
-			wantAccepted(t, f.TunnelNode.OpenStream(&carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: m}}))
+	const want = "a matching request was missed"
+	f, s := startSession(t)
+	it := interceptTo(t, s, 8080, func(sp *InterceptSpec) { sp.Filter.Key = "k" })
+	report := func(pause time.Duration, count uint64, reason string) {
+		s.mu.Lock()
+		it.passedAt = time.Now().Add(-pause)
+		s.mu.Unlock()
+		m := &carrierv1.Missed{Intercept: it.ID(), Count: count, Reason: reason}
+		wantAccepted(t, f.TunnelNode.OpenStream(&carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: m}}))
+	}
+	var shown errs.Repeats
+	for range 2 {
+		report(2*passedQuiet, 1, "not_moved")
+		if e := awaitEvent(t, s, EventWarning); !strings.HasPrefix(e.Message, want) || !strings.Contains(e.Hint, "send it again") || !shown.IsNew(e.Err) {
+			t.Errorf("event = %+v, want a new warning %q", e, want)
 		}
-		var shown errs.Repeats
-		for range 2 {
-			report(2*passedQuiet, 1, "not_moved")
-			if e := awaitEvent(t, s, EventWarning); !strings.HasPrefix(e.Message, want) || !strings.Contains(e.Hint, "send it again") || !shown.IsNew(e.Err) {
-				t.Errorf("event = %+v, want a new warning %q", e, want)
-			}
+	}
+	report(-time.Hour, 1, "not_moved") // no slowness makes this a pause
+	report(0, 0, "overloaded")
+	for e := (Event{}); e.Kind != EventFallback; {
+		var err error
+		e, err = s.Next(t.Context())
+		if err != nil || strings.Contains(e.Message, "already open") {
+			t.Fatalf("without a pause: %+v, %v", e, err)
 		}
-		report(-time.Hour, 1, "not_moved") // no slowness makes this a pause
-		report(0, 0, "overloaded")
-		for e := (Event{}); e.Kind != EventFallback; {
-			var err error
-			e, err = s.Next(t.Context())
-			if err != nil || strings.Contains(e.Message, "already open") {
-				t.Fatalf("without a pause: %+v, %v", e, err)
-			}
+	}
+}
+
+func TestLossesOfCatchAreTotaled(t *testing.T) {
+	t.Parallel()
+	f, s := startSession(t, func(o *SessionOptions) { o.Capture = new(capture.Store) })
+	it := interceptTo(t, s, 0, func(sp *InterceptSpec) { sp.Catch = new(Catch) })
+	report := func(count uint64) {
+		m := &carrierv1.Missed{Intercept: it.ID(), Count: count, Reason: "packets_dropped"}
+		wantAccepted(t, f.TunnelNode.OpenStream(&carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: m}}))
+	}
+	for _, total := range []string{"10 packets", "20 packets"} {
+		report(10)
+		if e := awaitEvent(t, s, EventWarning); !strings.Contains(e.Message, total) {
+			t.Errorf("event = %+v, want a warning about %s", e, total)
 		}
+	}
+	s.mu.Lock()
+	it.losses["packets_dropped"].toldAt = time.Now().Add(time.Hour) // no slowness makes the next one due
+	s.mu.Unlock()
+	report(1)
+	if rest := it.TakeLosses(); len(rest) != 1 || !strings.Contains(rest[0].Error(), "21 packets") || it.TakeLosses() != nil {
+		t.Errorf("TakeLosses() = %v, want the total, once", rest)
 	}
 }
 
