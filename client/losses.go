@@ -16,13 +16,18 @@ const lossInterval = 10 * time.Second
 
 // lossTexts describes what a catch or a wiretap has missed, by the reason in a node's report.
 var lossTexts = map[string]struct{ noun, format, hint string }{
-	"packets_dropped": {"packet", "a node fell behind and lost %s, whose requests were not seen",
-		"callers are not affected; if the request that you want is missing, send it again"},
+	"packets_dropped": {
+		"packet", "a node fell behind and lost %s, whose requests were not seen",
+		"callers are not affected; if the request that you want is missing, send it again",
+	},
 	"unread": {"request", "at least %s could not be read, because of lost packets or malformed HTTP", ""},
-	"unpaired": {"request", "%s could not be checked, because responses on an older connection may belong to other requests",
-		"such a connection is read once it has been idle for a second, and a new one at once"},
-	"copy_dropped": {"matching request",
-		"%s could not be caught, because the node had no memory to spare or this client was unreachable or too slow", ""},
+	"unpaired": {
+		"request", "%s could not be checked, because responses on an older connection may belong to other requests",
+		"such a connection is read once it has been idle for a second, and a new one at once",
+	},
+	"copy_dropped": {
+		"matching request", "%s could not be caught, because the node had no memory to spare or this client was unreachable or too slow", "",
+	},
 }
 
 // A loss counts what the nodes have reported for one reason.

@@ -81,7 +81,8 @@ func (it *Intercept) warnPassed() {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	if time.Since(it.passedAt) > passedQuiet {
-		err := errs.New(codes.Unavailable, ReasonFallback, "a matching request was missed, because its connection was already open at the start").
+		const missed = "a matching request was missed, because its connection was already open at the start"
+		err := errs.New(codes.Unavailable, ReasonFallback, missed).
 			WithHint("the pod has answered it; if you need it, send it again").
 			WithSubject(time.Now().String()) // so that errs.Repeats does not take it for the last one
 		it.emit(Event{Kind: EventWarning, Message: err.Message, Hint: err.Hint, Err: err})

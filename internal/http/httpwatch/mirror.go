@@ -195,10 +195,12 @@ func (m *Mirror) Buffered() int {
 	c := &m.conn
 	n := cap(c.requests.Unfinished()) + cap(c.responses.Unfinished()) + cap(c.pending)*exchangeBytes
 	if s := c.h2; s != nil {
-		n += len(s.open)*exchangeBytes + cap(s.input.buf) + cap(s.input.lines) + cap(s.output.buf) + cap(s.output.lines) + 4*initialTableSize
+		n += len(s.open)*exchangeBytes + s.input.countBuffered() + s.output.countBuffered()
 	}
 	return n
 }
+
+func (f *frameScanner) countBuffered() int { return cap(f.buf) + cap(f.lines) + 2*initialTableSize }
 
 func cutBy(caller bool) Cut {
 	if caller {

@@ -61,7 +61,8 @@ func (o *tapOwner) Dial(ctx context.Context, c sniff.Conn) (net.Conn, error) {
 	if o.route.away.Load() {
 		return nil, errOwnerAway
 	}
-	r := &requestRouter{forwarder: o.pod.forwarder, inbound: inbound{protocol: steal.TCP, dst: c.Server, pod: o.pod}, caller: c.Caller, ctx: ctx}
+	in := inbound{protocol: steal.TCP, dst: c.Server, pod: o.pod}
+	r := &requestRouter{forwarder: o.pod.forwarder, inbound: in, caller: c.Caller, ctx: ctx}
 	r.legCount.Store(o.legs.Add(1) - 1) // a caller may have several copies at a time
 	l := &leg{route: o.route, isCopy: true}
 	r.startLeg(l)

@@ -35,7 +35,7 @@ func (p *Pod) RecordUnreadable(r Rule, cause string) {
 	case r.Catch != nil:
 		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d %s, so its requests cannot be caught", port, first)})
 	case r.Wiretap:
-		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d %s, so your requests cannot be told from others, and none is copied", port, first)})
+		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d %s, so no request can be selected for a copy", port, first)})
 	default:
 		w := Warning{
 			Message: fmt.Sprintf("port %d %s, so your requests cannot be told from others, and all of them go to the pod", port, first),

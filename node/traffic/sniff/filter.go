@@ -67,10 +67,11 @@ func newFilter(port uint16, callers []uint16) ([]bpf.RawInstruction, error) {
 		bpf.LoadAbsolute{Off: ipv4Fragment, Size: 2}, bpf.JumpIf{Cond: bpf.JumpBitsSet, Val: fragmentOffsetMask, SkipFalse: 1}, drop,
 		loadByte(ipv4TTL), bpf.StoreScratch{Src: bpf.RegA, N: ttl}, bpf.LoadMemShift{Off: 0}, ports,
 	)
+	skipJumbo := bpf.LoadConstant{Dst: bpf.RegX, Val: header.IPv6MinimumSize + jumboSize}
 	ipv6 := join(
 		loadByte(ipv6HopLimit), bpf.StoreScratch{Src: bpf.RegA, N: ttl}, bpf.LoadConstant{Dst: bpf.RegX, Val: header.IPv6MinimumSize},
 		loadByte(ipv6NextHeader),
-		when(unix.IPPROTO_HOPOPTS, bpf.LoadConstant{Dst: bpf.RegX, Val: header.IPv6MinimumSize + jumboSize}, loadByte(header.IPv6MinimumSize)),
+		when(unix.IPPROTO_HOPOPTS, skipJumbo, loadByte(header.IPv6MinimumSize)),
 		when(unix.IPPROTO_TCP, ports...), drop,
 	)
 	program := join(bpf.LoadExtension{Num: bpf.ExtProto}, when(unix.ETH_P_IP, ipv4...), when(unix.ETH_P_IPV6, ipv6...), drop)

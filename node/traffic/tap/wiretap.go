@@ -86,7 +86,8 @@ func discardResponse(conn io.Reader, toHEAD bool) error {
 	s, buf := http1.Scanner{Responses: true}, make([]byte, 4<<10)
 	for {
 		n, err := conn.Read(buf)
-		for token, p := http1.NeedMore, buf[:n]; len(p) > 0; {
+		for p := buf[:n]; len(p) > 0; {
+			var token http1.Token
 			switch token, p = s.Scan(p); {
 			case token == http1.Invalid:
 				return nil // the copy has arrived, and what the program says is its own business

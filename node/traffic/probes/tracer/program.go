@@ -141,5 +141,6 @@ func loadProgram() (*program, error) {
 }
 
 func (p *objects) close() error {
-	return errors.Join(p.Program.Close(), p.Slots.Close(), p.Pods.Close(), p.Probed.Close(), p.Probes.Close(), p.Exempts.Close(), p.Seqs.Close())
+	return errors.Join(p.Program.Close(), p.Slots.Close(), p.Pods.Close(), p.Probed.Close(),
+		p.Probes.Close(), p.Exempts.Close(), p.Seqs.Close())
 }
