@@ -255,31 +255,13 @@ func (m *meshTest) interceptAll(t *testing.T) {
 		}
 		must(t, m.call(unmarked))
 		i.Interrupt(t)
-		m.awaitReset(t, i)
+		m.ns.awaitPaused(t, m.ns.pods(t, "app=web")[0], false)
 		must(t, m.call(toApp))
 	}
 	// With TPROXY, the proxy's end of these has the application's address and port.
 	if diff := cmp.Diff(before, m.listConnections(t)); diff != "" {
 		t.Errorf("the connections between the proxies have changed (-before +after):\n%s", diff)
 	}
-}
-
-// awaitReset waits until web's proxy has lost its connections to the laptop, and the application runs.
-// The node resets them after the command has exited, and a request that is sent meanwhile is lost.
-func (m *meshTest) awaitReset(t *testing.T, i *harness.Intercept) {
-	t.Helper()
-	pod := m.ns.pods(t, "app=web")[0]
-	m.ns.awaitPaused(t, pod, false)
-	wait.For(t, timeout, "the intercepted connections are reset", func() error {
-		const script = `netstat -tn | awk '$6 == "ESTABLISHED" { sub(/^::ffff:/, "", $4); print $4 }'`
-		open := strings.Fields(m.ns.kubectl(t, "exec", pod.Name, "-c", "app", "--", "sh", "-ec", script))
-		for _, e := range i.Events("connection", 0) {
-			if slices.Contains(open, e.From) {
-				return fmt.Errorf("the connection from %s is open", e.From)
-			}
-		}
-		return nil
-	})
 }
 
 // listConnections returns the local addresses of the connections from the pod of api to the Service web.

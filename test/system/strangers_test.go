@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
@@ -119,6 +120,24 @@ func TestFirstRequestOnIdleConnectionReachesOwner(t *testing.T) {
 		if got := caller.read() + " " + caller.read(); got != "local/order app/other" {
 			t.Errorf("responses = %q", got)
 		}
+	}
+}
+
+// The application answers nothing until the node has listed its connections again.
+func TestIdleConnectionOfPausedApplication(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t)
+	process, app := startSlowEcho(t, c, "::")
+	caller := newRawCaller(t, app)
+	caller.post("/before", "")
+	caller.read()
+	interceptByKey(t, c)
+	requireNoError(t, process.Signal(syscall.SIGSTOP))
+	caller.post("/order", keyField)
+	time.Sleep(900 * time.Millisecond) // the fault itself
+	requireNoError(t, process.Signal(syscall.SIGCONT))
+	if got := caller.read(); got != "local/order" {
+		t.Errorf("response = %q", got)
 	}
 }
 

@@ -193,7 +193,7 @@ func (d *driver) watchPorts() (count <-chan time.Time, overload, unreadable <-ch
 		unreadable = d.pod.UnreadableChanged()
 	}
 	if len(d.ports) > 0 && d.ownership == owned {
-		count = tick.After(countInterval)
+		count = tick.After(d.findCountInterval())
 		if !d.overloaded {
 			overload = d.pod.OverloadSeen()
 		}

@@ -39,7 +39,7 @@ func (d *driver) handleExisting(r *routeState) string {
 		return ""
 	}
 	count, err := d.countExisting(rule)
-	action := "moved between requests"
+	action := "taken over when needed"
 	if r.Replace { // they would hang
 		action = "closed"
 		d.start(func(ctx context.Context) { d.resetExisting(ctx, to, rule) })

@@ -15,7 +15,7 @@ import (
 func TestExistingConnections(t *testing.T) {
 	t.Parallel()
 	for replace, want := range map[bool]string{
-		false: "1 existing connection: moved between requests",
+		false: "1 existing connection: taken over when needed",
 		true:  "1 existing connection: closed",
 	} {
 		t.Run(want, func(t *testing.T) {

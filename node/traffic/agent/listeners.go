@@ -7,11 +7,15 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"trivet/internal/sys/sockdiag"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 )
+
+// unheardInterval is how often a port is checked while its application does not listen.
+const unheardInterval = 25 * time.Millisecond
 
 // A listenerWatch tells at once when a listener of the pod closes. A caller that the node accepts
 // after that gets a reset, and a load balancer would have retried only a refusal. New listeners are polled.
@@ -67,10 +71,19 @@ func (d *driver) stopWatchingListeners() {
 	}
 }
 
+func (d *driver) findCountInterval() time.Duration {
+	for _, state := range d.ports {
+		if state.unheard {
+			return unheardInterval
+		}
+	}
+	return countInterval
+}
+
 // haveListenersChanged reports whether some port is armed at other addresses than it should be.
 func (d *driver) haveListenersChanged() bool {
 	for port, state := range d.ports {
-		if d.followsListeners(state.mode) && !slices.Equal(state.keys, d.findKeys(port, state.mode)) {
+		if d.followsListeners(state.mode) && !state.has(state.mode, d.findKeys(port, state.mode)) {
 			return true
 		}
 	}
@@ -92,7 +105,7 @@ func (d *driver) findKeys(port forward.Port, mode portMode) []steal.Key {
 		defer ns.Close()
 		listeners, err = sockdiag.Listeners(ns)
 	}
-	if state := d.ports[port]; err != nil && state != nil && state.mode == mode {
+	if state := d.ports[port]; err != nil && state != nil && state.mode == mode && !state.unheard {
 		return state.keys // the next poll tries again
 	}
 	return narrowKeys(all, listeners)

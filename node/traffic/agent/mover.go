@@ -200,7 +200,8 @@ func (m *mover) scan() (isEmpty bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for cookie, c := range m.conns {
-		if !open[cookie] {
+		// A listing omits the sockets that this process has open, as it has during a move.
+		if !open[cookie] && !takeover.IsEstablished(c.Dup) {
 			m.forgetLocked(c)
 		}
 	}

@@ -34,7 +34,7 @@ func (m *mover) publishLocked() {
 		parts = append(parts, describeConns(immovable)+" (streaming or not movable)")
 	}
 	if len(waiting) > 0 {
-		parts = append(parts, describeConns(waiting)+" (until a matching request)")
+		parts = append(parts, describeConns(waiting)+" (until taken over)")
 	}
 	if text := strings.Join(parts, " and "); *m.bypassing.Swap(&text) != text {
 		signal(m.changed)

@@ -33,6 +33,8 @@ type portState struct {
 	mode portMode
 	// keys are those of the port that the backend has.
 	keys []steal.Key
+	// unheard is set if the mode is shared, and the application does not listen. The keys are then bypassed.
+	unheard bool
 	// passed is the backend's counter at the last reading.
 	passed uint32
 }
@@ -42,7 +44,15 @@ func (m portMode) steals() bool { return m >= shared }
 func (s *portState) isArmed() bool { return s != nil && s.mode.steals() }
 
 // isUnheard reports whether the port refuses all callers, as the application does not listen.
-func (s *portState) isUnheard() bool { return s != nil && s.mode == shared && len(s.keys) == 0 }
+func (s *portState) isUnheard() bool { return s != nil && s.unheard }
+
+// has reports whether the port has the given mode, and exactly these keys are armed.
+func (s *portState) has(mode portMode, keys []steal.Key) bool {
+	if s.unheard {
+		return s.mode == mode && len(keys) == 0
+	}
+	return s.mode == mode && slices.Equal(s.keys, keys)
+}
 
 func (s *portState) isShed() bool { return s != nil && s.mode == shed }
 
@@ -191,7 +201,7 @@ func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[
 func (d *driver) armPort(port forward.Port, mode portMode, watchErr error) error {
 	state, keys := d.ports[port], d.findKeys(port, mode)
 	switch {
-	case state.mode == mode && slices.Equal(state.keys, keys):
+	case state.has(mode, keys):
 		return nil
 	case watchErr != nil && !state.isArmed():
 		return watchErr
@@ -199,14 +209,19 @@ func (d *driver) armPort(port forward.Port, mode portMode, watchErr error) error
 		d.receiving = true
 		d.start(d.cfg.Forwarder.ReceiveLoop(d.pod, d.cfg.Pod))
 	}
-	if err := d.setKeys(port, keys, func(k steal.Key) error { return arm(d.cfg.Pod, d.pod.Backend, k) }); err != nil {
+	unheard, set := len(keys) == 0, func(k steal.Key) error { return arm(d.cfg.Pod, d.pod.Backend, k) }
+	if unheard {
+		// The counters tell how many callers were quicker than the driver, once the application listens.
+		keys, set = keysOf(d.cfg.Pod, d.pod.Backend, port), d.pod.Backend.Bypass
+	}
+	if err := d.setKeys(port, keys, set); err != nil {
 		return err
 	}
 	if !state.isArmed() {
 		d.cfg.Metrics.armed.Inc()
 		d.cfg.Logger.Info("port armed", "port", port)
 	}
-	state.mode = mode
+	state.mode, state.unheard = mode, unheard
 	// An application that has begun to listen may have connections already.
 	if m := d.movers[port]; m != nil {
 		signal(m.rescan)
@@ -231,7 +246,7 @@ func (d *driver) releasePort(port forward.Port, mode portMode) {
 		d.cfg.Metrics.armed.Dec()
 		d.cfg.Logger.Info("port disarmed", "port", port)
 	}
-	state.mode = mode
+	state.mode, state.unheard = mode, false
 	if mode == disarmed {
 		delete(d.ports, port)
 	}
@@ -282,6 +297,12 @@ func (d *driver) reportPassed(port forward.Port, count uint64) {
 		cause = forward.BypassOwnerAway
 	case shed:
 		cause = forward.BypassOverloaded
+	}
+	if d.ports[port].unheard {
+		if len(d.findKeys(port, shared)) == 0 {
+			return // they were refused
+		}
+		cause = forward.BypassAgentStarting
 	}
 	if m := d.movers[port]; m != nil {
 		signal(m.rescan)

@@ -17,7 +17,8 @@ import (
 // explainBadGateway returns the text of a 502 response. A node cannot tell why a diverted request failed.
 func explainBadGateway(diverted bool) string {
 	if diverted {
-		return "an intercept took this request, but nothing is listening on its local port, or the program there sent no valid response"
+		return "an intercept took this request, but it has ended, nothing is listening on its local port, " +
+			"or the program there sent no valid response"
 	}
 	return "the application sent no valid response"
 }

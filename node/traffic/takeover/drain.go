@@ -24,8 +24,9 @@ const (
 	lastRequestLine = "HEAD /.trivet HTTP/1.0\r\n"
 	// continueSize is the length of the response "100 Continue".
 	continueSize = len("HTTP/1.1 100 Continue\r\n\r\n")
-	// controlTimeout is how long a server may take to answer on a new connection.
-	controlTimeout = 2 * time.Second
+	// controlTimeout is how long a server may take to answer on a new connection. One that serves a
+	// connection at a time never does.
+	controlTimeout = 5 * time.Second
 	// maxAnswer bounds that answer in bytes, and answerSlack is how much longer its repetition may be.
 	maxAnswer, answerSlack = 16 << 10, 1 << 10
 	// deliveryTimeout is how long a segment may take through the loopback device.

@@ -4,6 +4,7 @@ package takeover
 
 import (
 	"bytes"
+	"time"
 
 	"trivet/internal/http/http1"
 	"trivet/node/traffic/sniff"
@@ -12,6 +13,8 @@ import (
 const (
 	// maxOpened bounds the streams whose response a frameReader awaits.
 	maxOpened = 64
+	// settleTime is how long a caller may take to act on a response.
+	settleTime = 100 * time.Millisecond
 	// maxUnread is the number of consecutive segments without frames that show another protocol.
 	maxUnread = 1000
 )
@@ -55,6 +58,8 @@ type frameReader struct {
 	proven bool
 	// next is the sequence number after the output so far.
 	next uint32
+	// outputAt is when the server last wrote, and zero if the caller has since replied to all of it.
+	outputAt time.Time
 	// unread counts the segments since the last one that was followed.
 	unread int
 	// hopeless is set if the connection is not HTTP/2, or its caller has been told to go away.
@@ -65,6 +70,9 @@ func (r *frameReader) read(s sniff.Segment) {
 	chain, found := &r.input, r.noteRequest
 	if s.Direction == sniff.Output {
 		chain, found, r.next = &r.output, r.noteResponse, s.Seq+uint32(len(s.Data))
+		r.outputAt = s.Time
+	} else if s.Unacked == 0 {
+		r.outputAt = time.Time{}
 	}
 	if !chain.following && isOtherProtocol(s.Data) {
 		r.hopeless = true
@@ -119,3 +127,7 @@ func (r *frameReader) skip(d sniff.Direction, n int) {
 func (r *frameReader) isAtBoundary() bool {
 	return r.proven && !r.hopeless && r.output.filled+r.output.remaining == 0 && !r.output.inBlock
 }
+
+// isSettled reports whether the caller has acted on the output so far. Some callers, such as Node, fail
+// the requests that they make in answer to a response if a GOAWAY arrives with it.
+func (r *frameReader) isSettled(now time.Time) bool { return now.Sub(r.outputAt) >= settleTime }

@@ -68,7 +68,7 @@ func (w *Watcher) holdLocked(f *follower, s *segment) []Event {
 	if s.Seq == h.first.Seq+uint32(len(h.start)) {
 		h.start = append(h.start, s.data...)
 	}
-	if !hasHead(h.start) && len(h.start) < maxHead {
+	if !hasHead(h.start) && len(h.start) < http1.MaxHead {
 		return nil
 	}
 	h.head, h.reported = parseHead(h.start), true

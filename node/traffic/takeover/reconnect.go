@@ -144,7 +144,7 @@ func (r *Reconnector) Advance(sniff.Progress) {
 	var ports []uint16
 	for caller, c := range candidates {
 		c.tryGoAway()
-		if c.hopeless || (sweeps && isClosed(c.dup)) {
+		if c.hopeless || (sweeps && !IsEstablished(c.dup)) {
 			r.remove(caller)
 		} else {
 			ports = append(ports, caller.Port())
@@ -174,7 +174,7 @@ func (c *candidate) End(sniff.Direction, bool, time.Time) { c.hopeless = true }
 func (c *candidate) Close()                               { c.frameReader = frameReader{hopeless: c.hopeless} }
 
 func (c *candidate) tryGoAway() {
-	if !c.isAtBoundary() || time.Now().Before(c.retryAt) {
+	if now := time.Now(); !c.isAtBoundary() || !c.isSettled(now) || now.Before(c.retryAt) {
 		return
 	}
 	switch err := c.owner.writeGoAway(c.dup, c.next); {

@@ -64,6 +64,17 @@ func (st state) sendScale() uint32 {
 	return send
 }
 
+// IsEstablished reports whether a server still has a socket that neither side has ended. dup is [Server.Dup].
+func IsEstablished(dup func() (int, error)) bool {
+	fd, err := dup()
+	if err != nil {
+		return false
+	}
+	defer Socket(fd).Close()
+	st, err := Socket(fd).state()
+	return err == nil && st.State == unix.BPF_TCP_ESTABLISHED
+}
+
 // Progress returns the counters of the connection.
 func (s Socket) Progress() (Progress, error) {
 	st, err := s.state()

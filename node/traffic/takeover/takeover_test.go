@@ -24,7 +24,7 @@ func TestFirstRequestWithKeyIsMoved(t *testing.T) {
 		body   string
 	}{
 		{[]string{get("/new", key)}, ""},
-		{[]string{get("/new", "Cookie: "+strings.Repeat("c", 9000)+"\r\n"+key)}, ""},
+		{[]string{get("/new", "Cookie: "+strings.Repeat("c", 30_000)+"\r\n"+key)}, ""},
 		{[]string{postHead("/new", key, 2), "hi"}, "hi"},
 		{[]string{postHead("/new", key, 40_001) + large[:40_001]}, large[:40_001]},
 		{[]string{postHead("/new", key, len(large)) + large}, large},

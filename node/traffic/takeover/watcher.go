@@ -29,11 +29,9 @@ import (
 var filterObject []byte
 
 const (
-	// maxHead is the size in bytes of the longest head that is held.
-	maxHead = 16 << 10
 	// headWait is how long the start of a head is held for its end. A caller that uses Nagle's
 	// algorithm sends no more until then.
-	headWait = 20 * time.Millisecond
+	headWait = 100 * time.Millisecond
 	// renewInterval is how often Serve renews its lease, which lasts for leaseTime. The lease ends
 	// before a Linux caller's second retransmission, at about 600 ms.
 	renewInterval, leaseTime = 100 * time.Millisecond, 500 * time.Millisecond

@@ -12,7 +12,7 @@
 #define MAX_SEARCH 4096
 #define SEARCH_STEP 128
 #define RING_SIZE (4 << 20)
-/* Must match maxHead in watcher.go. */
+/* The most that is copied of a request that passes, and the size of a piece of a held one. */
 #define MAX_HEAD 16384
 #define SAMPLE_SIZE 256
 /* With offloads, a segment has up to 512 KiB. */
