@@ -71,9 +71,9 @@ func TestCatchAndReplay(t *testing.T) {
 		i.Await(t, waitTimeout, "active", 0)
 		return i
 	}
-	colleague := intercept("ann", broken)
-	// A catch sees the requests that a colleague takes.
+	// A catch sees the requests that a colleague takes, also on the connections that are moved for that.
 	taken := catch(port + " --status 501 -o json")
+	colleague := intercept("ann", broken)
 	wait.For(t, waitTimeout, "the colleague gets a request", func() error {
 		if _, err := callHTTP("ann"); err == nil {
 			return io.EOF
@@ -81,6 +81,9 @@ func TestCatchAndReplay(t *testing.T) {
 		return nil
 	})
 	taken.wantExit(t, 0, `"status": 501`)
+	if strings.Contains(taken.Stderr(), "could not be") {
+		t.Errorf("the catch has missed requests:\n%s", taken.Stderr())
+	}
 	first, second := catch(port+" --status 5xx --via relay --route /order"), catch(port+" --count 2 --method post -o jsonl")
 	want("list", true, "catch: status failed, method=POST")
 	// A colleague sees who takes what.
