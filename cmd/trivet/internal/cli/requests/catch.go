@@ -46,7 +46,7 @@ func NewCatchCommand(a *cli.App) *cobra.Command {
 		Long: `Print the next request to a workload that fails or is slow. The output includes
 the response, and the calls that the pod made in the meantime. The request is
 kept for a day, so that you can send it again with "trivet replay". A catch
-reads copies of the pods' traffic, so no caller can tell that it is there.
+reads copies of the pods' traffic, and touches no request.
 
 By default, a request counts as failed if it gets a 5xx status, a gRPC error or
 no complete response.
