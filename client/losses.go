@@ -26,7 +26,8 @@ var lossTexts = map[string]struct{ noun, format, hint string }{
 		"such a connection is read once it has been idle for a second, and a new one at once",
 	},
 	"copy_dropped": {
-		"matching request", "%s could not be caught, because the node had no memory to spare or this client was unreachable or too slow", "",
+		"matching request", "%s could not be caught, because the node had no memory to spare or this client was unreachable or too slow",
+		"",
 	},
 }
 

@@ -116,7 +116,8 @@ func (h *http1Talk) request(alone bool) string {
 	if alone && h.server.name != "nginx" && h.random.IntN(8) == 0 { // nginx answers before it reads
 		size = 200_000
 	}
-	switch body := h.text(size); h.random.IntN(4) {
+	body := h.text(size)
+	switch h.random.IntN(4) {
 	case 0:
 		return fmt.Sprintf("POST%sContent-Length: %d\r\n\r\n%s", head, len(body), body)
 	case 1:

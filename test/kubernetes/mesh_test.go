@@ -137,7 +137,7 @@ func TestMeshes(t *testing.T) {
 func (m mesh) test(t *testing.T) {
 	s := startMeshTest(t, m)
 	t.Run("top", s.countRequests)
-	// This comes early, because a port stays redirected after a personal intercept or a catch.
+	// This comes early, because the connections of a personal intercept stay with the node.
 	t.Run("all", s.interceptAll)
 	t.Run("personal", s.interceptByKey)
 	t.Run("catch", s.catch)

@@ -75,7 +75,8 @@ func (f *frame) field(name string) string {
 
 // hasValidSize reports whether the payload has the parts that the router reads.
 func (f *frame) hasValidSize() bool {
-	switch n := len(f.payload); f.kind {
+	n := len(f.payload)
+	switch f.kind {
 	case http2.FrameRSTStream, http2.FrameWindowUpdate:
 		return n == 4
 	case http2.FramePriority:

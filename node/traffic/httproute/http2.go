@@ -118,10 +118,10 @@ func (c *http2Conn) update(f func()) {
 // awaitEnd waits for peers, and meanwhile looks after a connection that is to be drained.
 func (c *http2Conn) awaitEnd(peers *sync.WaitGroup) {
 	ended := make(chan struct{})
-	go func() {
+	c.start(&c.workers, func() {
+		defer close(ended)
 		peers.Wait()
-		close(ended)
-	}()
+	})
 	select {
 	case <-ended:
 	case <-c.opts.Drain:

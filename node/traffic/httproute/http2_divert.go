@@ -375,7 +375,8 @@ func (c *http2Conn) pumpRequestLocked(s *stream) {
 		s.started = true
 		l.started++
 	}
-	if n := c.sendQueuedLocked(l.http2Peer, s.id, &s.request, math.MaxInt32); !s.request.ended {
+	n := c.sendQueuedLocked(l.http2Peer, s.id, &s.request, math.MaxInt32)
+	if !s.request.ended {
 		c.caller.sendCredit(s.id, n)
 	}
 }

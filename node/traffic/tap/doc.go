@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package tap serves catches and wiretaps from copies of a port's traffic, so that no caller can
-// tell that they are there.
+// Package tap serves catches and wiretaps from copies of a port's traffic, and so never
+// redirects, holds or changes a request.
 //
 // A [Reader] gets the copies from a [Source], and package httpwatch finds the exchanges in them. For
 // a catch, it keeps each exchange until the outcome is known, and sends those that match. For a
