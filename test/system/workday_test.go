@@ -9,6 +9,8 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -150,10 +152,17 @@ func testRequestLog(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	healthv1.RegisterHealthServer(server, health.NewServer())
 	go func() { _ = server.Serve(ln) }()
 	defer server.Stop()
+	// Beside a filter, a gRPC caller waits for the application's settings.
+	harness.Launch(t, harness.Command{Name: "app", Path: "/usr/bin/env", Args: []string{pooledAppEnv + "=1", os.Args[0]}, Net: c.Pod})
+	app := harness.NewDownstream(c.DownstreamNS, netip.AddrPortFrom(c.V4.Addr().Addr(), pooledGRPCPort))
+	wait.For(t, waitTimeout, "the application listens", func() error { return tryDial(t, app) })
 	for _, args := range [][]string{nil, {"--route", "/grpc.*"}} {
-		i := startActive(t, c, harness.InterceptOptions{Name: "grpc", LocalPort: ln.Addr().(*net.TCPAddr).Port, Args: args})
+		i := c.StartIntercept(t, harness.InterceptOptions{
+			Name: "grpc", Port: fmt.Sprint(pooledGRPCPort), LocalPort: ln.Addr().(*net.TCPAddr).Port, Args: args,
+		})
+		i.Await(t, waitTimeout, "active", 0)
 		conn, err := grpc.NewClient("passthrough:pod", grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return c.V4.Dial(ctx) }))
+			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return app.Dial(ctx) }))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -199,6 +199,26 @@ func TestFramesPassByteForByte(t *testing.T) {
 	}
 }
 
+func TestApplicationWithoutHTTP2(t *testing.T) {
+	const refusal = "HTTP/1.1 400 Bad Request\r\n\r\n"
+	for _, header := range []string{"x-dev", "x-other"} {
+		f := newFixture(t)
+		client := f.call("").startFrames(http2Preface)
+		client.post(1, header, "body")
+		app := f.accept(f.app, http2Preface)
+		if header == "x-other" {
+			app.pass(client.peer, refusal)
+			continue
+		}
+		laptop := f.accept(f.dev, http2Preface).startFrames("")
+		laptop.expectData(1, "body")
+		app.send(refusal)
+		client.expectGoAway(1)
+		laptop.sendHeaders(1, true, ":status", "200")
+		client.expectStatus(1, "200")
+	}
+}
+
 func TestHTTP2ResetIsMirrored(t *testing.T) {
 	t.Run("application", func(t *testing.T) {
 		c := startStream(t)

@@ -15,6 +15,9 @@ import (
 	"trivet/tunnel"
 )
 
+// firstStreamWait is how long a caller that does not wait for the server's settings may take to open a stream.
+const firstStreamWait = 250 * time.Millisecond
+
 // An http2Conn routes the streams of an HTTP/2 connection.
 //
 // The caller's peer is the application: it gets the caller's frames, and the caller gets its frames. Until
@@ -218,6 +221,9 @@ func (c *http2Conn) readCaller(e *earlyConn) {
 
 func (c *http2Conn) readApp() {
 	f, err := c.app.in.next()
+	if err != nil && c.goOnWithoutApp() {
+		return
+	}
 	for ; err == nil; f, err = c.app.in.next() {
 		c.update(func() {
 			c.fromAppLocked(f)
@@ -226,6 +232,24 @@ func (c *http2Conn) readApp() {
 	}
 	end := c.copyRest(c.caller, c.app, err)
 	c.update(func() { c.endAppLocked(end) })
+}
+
+// goOnWithoutApp is for an application that does not speak HTTP/2. The developer's program may, so it
+// reports whether the caller's first request is for that, and then keeps the refusal from the caller.
+func (c *http2Conn) goOnWithoutApp() (alone bool) {
+	expired := false
+	defer time.AfterFunc(firstStreamWait, func() { c.update(func() { expired = true; c.changed.Broadcast() }) }).Stop()
+	c.update(func() {
+		for c.lastStream == 0 && !c.caller.readEnded && !expired {
+			c.changed.Wait()
+		}
+		alone = c.isMixed() && len(c.appStreams) == 0
+		if alone {
+			c.app.readEnded = true
+			c.leaveAppLocked()
+		}
+	})
+	return alone
 }
 
 func (c *http2Conn) awaitRoomLocked(p *http2Peer) {
@@ -298,16 +322,23 @@ func (c *http2Conn) endAppLocked(end ending) {
 	c.app.readEnded = true
 	defer c.changed.Broadcast()
 	if len(c.streams) > 0 && !c.isAppResponding() {
-		c.alone = true
-		c.app.finish(endClose)
-		clear(c.appStreams)
-		c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(http2.ErrCodeNo)))
-		c.askToReconnectLocked()
+		c.leaveAppLocked()
 		return
 	}
 	c.caller.finish(end)
 	c.endDiversionsLocked()
 	c.checkGoneLocked(c.app)
+}
+
+// leaveAppLocked lets the diverted streams finish without the application, and has the caller reconnect for others.
+func (c *http2Conn) leaveAppLocked() {
+	c.alone = true
+	c.app.finish(endClose)
+	clear(c.appStreams)
+	c.greetLocked()
+	c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(http2.ErrCodeNo)))
+	c.askToReconnectLocked()
+	c.changed.Broadcast()
 }
 
 func (c *http2Conn) isAppResponding() bool {
@@ -389,6 +420,9 @@ func (c *http2Conn) controlFromCallerLocked(f *frame) {
 
 // openLocked routes a new stream.
 func (c *http2Conn) openLocked(f *frame) {
+	if c.lastStream == 0 {
+		c.changed.Broadcast() // for goOnWithoutApp
+	}
 	c.lastStream = f.stream
 	if c.isShed() || c.memoryLevel() >= MemoryLow {
 		c.askToReconnectLocked()

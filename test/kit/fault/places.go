@@ -35,7 +35,7 @@ const (
 	Acknowledgments Place = "node/control/stream.go:for s.Flush(ctx) != nil {"
 	ModuleRows      Place = "node/module/worker/worker.go:if h.Table >= uint64(len(w.sinks)) {"
 	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
-	RouteReview     Place = "node/traffic/agent/describe.go:if m := d.movers[r.Port]; m != nil {"
+	RouteReview     Place = "node/traffic/agent/describe.go:if cause := d.pod.Unreadable(r.Port);"
 	TraceSetup      Place = "node/debug/ftrace/tracer.go:p, err := newPlan(r)"
 	TraceLine       Place = "node/debug/ftrace/stream.go:if err := emit("
 	ModuleStart     Place = "node/module/deploy/actor.go:v.tally.begin(running)"
