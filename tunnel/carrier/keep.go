@@ -7,8 +7,8 @@ import (
 )
 
 // keptTimeout is how long the stream of a [Keeper] that is not idle outlasts the client's absence.
-// With absentAfter, it is several times what the move to another relay takes.
-const keptTimeout = 5 * time.Second
+// Its caller waits for that long, but a load balancer may take ten seconds to give up a dead relay.
+const keptTimeout = 12 * time.Second
 
 // A Keeper is an Observer on a node that can give its connection to another server. Its stream does not wait long for
 // an absent client, and while the client has no carrier, the connection's data is held back.

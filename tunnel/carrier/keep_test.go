@@ -27,6 +27,7 @@ func startKept(t *testing.T, f *fixture) (caller net.Conn, client *Stream, resul
 	done := make(chan error, 1)
 	f.wg.Go(func() { done <- SpliceObserved(t.Context(), st, conn, new(byteKeeper)) })
 	client.Accept()
+	synctest.Wait() // or the node would withdraw the stream from a client that is absent
 	passByte(t, caller, client)
 	return caller, client, done
 }
@@ -59,14 +60,14 @@ func TestBusyConnectionWaitsLongerForItsClient(t *testing.T) {
 		f.eachRelay((*relay).kill)
 		synctest.Wait()
 		_, _ = io.WriteString(caller, "b")
-		time.Sleep(keptTimeout)
+		time.Sleep(keptTimeout - 2*redialMax)
 		f.eachRelay((*relay).restore)
 		_, err := io.ReadFull(client, make([]byte, 1))
 		check(t, err)
 
 		f.eachRelay((*relay).kill)
 		began := time.Now()
-		if err := <-result; !errors.Is(err, errAbsent) || time.Since(began) >= DefaultResumeTimeout/2 {
+		if err := <-result; !errors.Is(err, errAbsent) || time.Since(began) >= DefaultResumeTimeout {
 			t.Errorf("after %v: %v, want %v", time.Since(began), err, errAbsent)
 		}
 	})
