@@ -3,6 +3,7 @@
 package conformance
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -13,7 +14,9 @@ import (
 	"time"
 
 	"trivet/internal/sys/netns"
+	"trivet/internal/sys/sockdiag"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/wait"
 )
 
 // timeout bounds every wait. Only a failing test reaches it.
@@ -53,7 +56,11 @@ func TestFilteredPort(t *testing.T) {
 
 	t.Run("source address", func(t *testing.T) { checkSourceAddress(t, c) })
 	toApp := route{c, "other", "/", func() (net.Listener, error) {
-		return netns.Listen(t.Context(), c.Pod.NS, "tcp", c.V4.Addr().String())
+		ln, err := netns.Listen(t.Context(), c.Pod.NS, "tcp", c.V4.Addr().String())
+		if err == nil {
+			awaitNode(t, c)
+		}
+		return ln, err
 	}}
 	t.Run("unmatched", toApp.runSuites)
 	t.Run("matched", func(t *testing.T) {
@@ -62,6 +69,22 @@ func TestFilteredPort(t *testing.T) {
 		route{c, matchedDeveloper, matchedPath, func() (net.Listener, error) {
 			return net.Listen("tcp", fmt.Sprint("127.0.0.1:", local))
 		}}.runSuites(t)
+	})
+}
+
+// awaitNode waits until the node accepts the connections of an application that has begun to listen, and accepts none yet.
+func awaitNode(t *testing.T, c *harness.Cluster) {
+	wait.For(t, timeout, "the node accepts connections", func() error {
+		conn, err := c.V4.Dial(t.Context())
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		s, err := sockdiag.Lookup(c.Pod.NS, c.V4.Addr(), conn.LocalAddr().(*net.TCPAddr).AddrPort())
+		if err == nil && s.Inode == 0 {
+			return errors.New("the connection is in a queue")
+		}
+		return err
 	})
 }
 

@@ -3,35 +3,36 @@
 package conformance
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"strings"
 	"testing"
 
-	"trivet/internal/sys/cgroup"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )
 
 // checkSourceAddress checks the address and port that the application sees.
 func checkSourceAddress(t *testing.T, c *harness.Cluster) {
-	// The application needs its own cgroup, like a container.
-	group := fmt.Sprint("trivet-conformance-", os.Getpid())
-	dir, err := cgroup.Make(group)
-	if err != nil {
-		t.Skipf("cannot create a cgroup: %v", err)
-	}
-	dir.Close()
-	t.Cleanup(func() { must(t, cgroup.Remove(group)) })
 	harness.Launch(t, harness.Command{Name: "sample", Path: harness.Binary(t), Args: []string{
-		"sample", "--netns", c.Pod.Path, "--cgroup", group, "--listen", fmt.Sprint(":", c.V4.Addr().Port()),
+		"sample", "--netns", c.Pod.Path, "--listen", fmt.Sprint(":", c.V4.Addr().Port()),
 	}})
-	wait.For(t, timeout, "the application listens", func() error {
-		_, err := getOn(dial(t, c.V4), false)
+	// A matching request fails, as the developer's program does not run.
+	wait.For(t, timeout, "the application is behind the filter", func() error {
+		conn, err := c.V4.Dial(t.Context())
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		_, _ = fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: shop\r\n\r\n", matchedPath)
+		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err == nil && resp.StatusCode != http.StatusBadGateway {
+			return fmt.Errorf("status %s", resp.Status)
+		}
 		return err
 	})
 
