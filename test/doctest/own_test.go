@@ -95,7 +95,9 @@ func TestOwnPrograms(t *testing.T) {
 	u.run("trivet top >top; cat top; ! grep -E 'localhost|curl|web fails' top", "api fails")
 	u.checkFix()
 	u.intercept()
-	u.run("curl -sS -H 'trivet: fix' 'http://[::1]:5000/price/0'", "fixed")
+	// The program listens only for IPv4, so a caller of localhost is refused first, as without the intercept.
+	u.run("curl -s 'http://[::1]:5000/'; test $? = 7", "")
+	u.run("curl -sS -H 'trivet: fix' localhost:5000/price/0", "fixed")
 
 	u.run("cd "+stateDir+" && test ! -e server-1.pid && rm -f server-1.down", "")
 	u.run("test -e "+stateDir+"/server-1.pid", "")
