@@ -3,6 +3,7 @@ package httpfilter
 import (
 	"bytes"
 	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -24,6 +25,24 @@ func (f *Filter) Equal(o *Filter) bool {
 
 // HasKey reports whether f, which may be nil, matches only requests that carry a key.
 func (f *Filter) HasKey() bool { return f != nil && f.keys > 0 }
+
+// Clue returns a text that the HTTP/1 head of a matching request has, apart from its case and from
+// needless escapes, or "" if there is none. f may be nil.
+func (f *Filter) Clue() string {
+	switch {
+	case f == nil:
+		return ""
+	case f.HasKey():
+		return KeyName
+	case len(f.headers) > 0:
+		return f.headers[0].name + ":"
+	case len(f.paths) == 1 && len(f.paths[0].prefix) > len("/ab"):
+		return (&url.URL{Path: f.paths[0].prefix}).EscapedPath()
+	case len(f.methods) == 1:
+		return f.methods[0] + " "
+	}
+	return ""
+}
 
 // Match reports whether req satisfies f. It uses only the method, target and fields,
 // so req may describe a request of any HTTP version.

@@ -177,3 +177,14 @@ func TestIsSelective(t *testing.T) {
 		}
 	}
 }
+
+func TestClue(t *testing.T) {
+	for filter, want := range map[string]string{
+		":key=K x-dev=me": "trivet", "X-Dev=me /hooks": "x-dev:", "/hooks/*": "/hooks/", "/\u00e9t\u00e9": "/%C3%A9t%C3%A9", "/a/*/b": "", "/one /two": "",
+	} {
+		f, err := Parse(split(filter))
+		if err != nil || f.Clue() != want {
+			t.Errorf("%s: Clue() = %q, %v; want %q", filter, f.Clue(), err, want)
+		}
+	}
+}

@@ -137,8 +137,12 @@ func (m *mover) setRules(rules []forward.Rule) {
 }
 
 func (m *mover) configureLocked() {
+	var clues []string
+	for _, r := range m.rules {
+		clues = append(clues, r.Filter.Clue())
+	}
 	if m.watcher != nil {
-		m.watcher.HoldOnlyKeys(!slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return !r.Filter.HasKey() }))
+		m.watcher.SetClues(clues...)
 	}
 }
 

@@ -10,7 +10,7 @@
 // # HTTP/1
 //
 // A [Watcher] attaches a filter to the server's socket. The filter copies the start of each request,
-// and holds those that may be wanted: it drops their segments, and the Watcher sends the copies on
+// and holds those with a clue that they may be wanted: it drops their segments, and the Watcher sends the copies on
 // unless the request is taken. A held byte is not acknowledged, so if this process dies or stalls,
 // the hold runs out and the caller's retransmission arrives.
 //

@@ -62,7 +62,7 @@ func newFixture(t *testing.T) *fixture {
 		t.Skip(err)
 	}
 	f.must(err)
-	f.watcher.HoldOnlyKeys(true)
+	f.watcher.SetClues("x-dev:", "trivet")
 	var serving sync.WaitGroup
 	var moving sync.Mutex
 	serving.Go(func() {

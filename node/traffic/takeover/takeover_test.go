@@ -167,7 +167,7 @@ func TestOnlyFollowedRequestIsCertain(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newFixture(t).connectUsed(hosts[0]).watch()
-			c.watcher.HoldOnlyKeys(false)
+			c.watcher.SetClues("")
 			for i := range 2 {
 				c.send(tc.request)
 				c.expect("application /a " + tc.body)

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -42,8 +43,9 @@ type watch struct{ Start, Ack, Window, Seen uint32 }
 
 // lease is struct lease of filter.bpf.c.
 type lease struct {
-	Until            time.Duration
-	Moving, OnlyKeys uint32
+	Until             time.Duration
+	Moving, Selective uint32
+	Clues             [4]uint32
 }
 
 // ErrFiltered reports that a socket has a filter which must stay.
@@ -130,12 +132,23 @@ func (w *Watcher) Close() {
 	}
 }
 
-// HoldOnlyKeys sets whether the requests that carry no user's key pass without a hold.
-func (w *Watcher) HoldOnlyKeys(only bool) {
+// SetClues lets a request pass without a hold unless its head has one of the texts, in any case. A
+// hold delays a request, in which time the server's idle timer can fire. With a text of under four bytes,
+// or too many, all requests are held.
+func (w *Watcher) SetClues(texts ...string) {
+	var clues []uint32
+	selective := uint32(1)
+	for _, text := range texts {
+		if len(text) < 4 {
+			selective = 0
+		} else if clue := binary.BigEndian.Uint32([]byte(text)) | 0x20202020; !slices.Contains(clues, clue) {
+			clues = append(clues, clue)
+		}
+	}
 	w.updateLease(func(l *lease) {
-		l.OnlyKeys = 0
-		if only {
-			l.OnlyKeys = 1
+		l.Selective, l.Clues = selective, [4]uint32{}
+		if copy(l.Clues[:], clues) < len(clues) {
+			l.Selective = 0
 		}
 	})
 }

@@ -8,7 +8,7 @@
 
 #define MAX_WATCHED 16384
 #define MAX_METHOD 16
-/* A head that does not end within this many bytes may have a key. */
+/* A head that does not end within this many bytes may have a clue. */
 #define MAX_SEARCH 4096
 #define SEARCH_STEP 128
 #define RING_SIZE (4 << 20)
@@ -36,7 +36,9 @@ struct watch {
 struct lease {
 	__u64 until;	/* CLOCK_MONOTONIC */
 	__u32 moving;	/* acknowledgment in the segments of the connection that is being moved */
-	__u32 only_keys;
+	/* If selective is set, only a head with one of the clues is held. Each is four bytes in lower case. */
+	__u32 selective;
+	__u32 clues[4];
 };
 
 /* The kinds of hold. Must match hold.go. */
@@ -177,32 +179,34 @@ static __always_inline int starts_like_request(struct segment *s)
 	return 0;
 }
 
-enum { FOUND_NOTHING, FOUND_NAME, FOUND_END };
+enum { FOUND_NOTHING, FOUND_CLUE, FOUND_END };
 
 /*
  * search looks at the scratch record's first n bytes from one step on. It finds the end of a head, or
- * the start of the name "trivet". It is global so that the verifier follows its loop only once.
+ * a clue. It is global so that the verifier follows its loop only once.
  */
 __attribute__((noinline)) int search(__u64 from, __u64 n)
 {
 	struct record *r = variable(&trivet_scratch);
-	__u32 last = 0;
+	struct lease *l = variable(&trivet_lease);
+	__u32 last = 0, lower;
 
-	if (!r || from >= MAX_SEARCH)
+	if (!r || !l || from >= MAX_SEARCH)
 		return FOUND_NOTHING;
 #pragma nounroll
 	for (__u64 i = 0; i < SEARCH_STEP + 3 && from + i < n; i++) {
 		last = last << 8 | r->data[from + i];
-		if ((last | 0x20202020) == ('t' << 24 | 'r' << 16 | 'i' << 8 | 'v'))
-			return FOUND_NAME;
+		lower = last | 0x20202020;
+		if (lower == l->clues[0] || lower == l->clues[1] || lower == l->clues[2] || lower == l->clues[3])
+			return FOUND_CLUE;
 		if (last == ('\r' << 24 | '\n' << 16 | '\r' << 8 | '\n'))
 			return FOUND_END;
 	}
 	return FOUND_NOTHING;
 }
 
-/* may_have_key reports whether the head of a request is not known to lack the name that every form of a key has. */
-static __always_inline int may_have_key(struct segment *s, struct record *r)
+/* may_have_clue reports whether the head of a request is not known to lack all clues. */
+static __always_inline int may_have_clue(struct segment *s, struct record *r)
 {
 	__u64 n = load(s, 0, r->data, MAX_SEARCH);
 	int found = FOUND_NOTHING;
@@ -221,7 +225,7 @@ static __always_inline int start_hold(struct segment *s, struct lease *lease, __
 
 	if (!r || bpf_ktime_get_ns() >= lease->until)
 		return 0;
-	if (lease->only_keys && !may_have_key(s, r))
+	if (lease->selective && !may_have_clue(s, r))
 		return 0;
 	/* The node may act on the report at once, so the hold comes first. */
 	if (bpf_map_update_elem(&trivet_holds, &s->cookie, &kind, BPF_NOEXIST))
