@@ -87,7 +87,8 @@ func (s *sharedService) checkSourceAddress(t *testing.T) {
 // stopDeveloper checks that other requests complete while those for a stopped process
 // fill every buffer on their way, and that those complete later.
 func (s *sharedService) stopDeveloper(t *testing.T) {
-	const smallCalls, uploads, uploadSize = 200, 24, 1 << 20
+	// They stay below half of the 250 streams that the application allows, at which the caller is asked to reconnect.
+	const smallCalls, uploads, uploadSize = 96, 24, 1 << 20
 	rpc, web := dialGRPC(t, cluster.Dialer(kubetest.Node1), s.address), dialHTTP1(t, cluster.Dialer(kubetest.Node1), s.address)
 	must(t, rpc.call(toAnn, uploadSize))
 	resume := stopProcess(t, s.locals[toAnn].Process)
