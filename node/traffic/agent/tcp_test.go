@@ -143,7 +143,7 @@ func TestRejectedDialResetsDownstream(t *testing.T) {
 	r := newFixture(t, fixtureOptions{})
 	r.manager.OnTunnel(fakemanager.Reject)
 	r.activate()
-	awaitReset(t, r.dial())
+	r.expectDialReset()
 	r.awaitCount("reset", "dial_rejected", 1)
 }
 
@@ -192,7 +192,7 @@ func TestReplaceDisablesFallback(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{forwarder: forward.Config{HoldTimeout: 300 * time.Millisecond}})
 	r.activate(func(i *nodev1.Intercept) { i.Replace = true })
-	awaitReset(t, r.dial())
+	r.expectDialReset()
 	r.awaitCount("reset", "replaced_app", 1)
 }
 
