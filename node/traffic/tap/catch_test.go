@@ -171,6 +171,16 @@ func lockstep(c testConn, n int, latency, pause time.Duration) {
 
 func TestPairingOnOlderConnection(t *testing.T) {
 	const n, slow = 40, 100 * time.Millisecond
+	// split continues a connection that has had in and out segments, with responses of two segments.
+	split := func(request string, in, out uint32) func(*fixture, testConn) {
+		return func(f *fixture, c testConn) {
+			f.socket.SegmentsIn, f.socket.SegmentsOut = in, out
+			for range n {
+				c.in(request).f.pass(slow)
+				c.out(emptyFail[:20]).out(emptyFail[20:])
+			}
+		}
+	}
 	for name, tc := range map[string]struct {
 		play             func(*fixture, testConn)
 		caught, unpaired int
@@ -183,10 +193,16 @@ func TestPairingOnOlderConnection(t *testing.T) {
 			f.socket.Queued = 1
 			lockstep(c, n, time.Millisecond, 5*time.Millisecond)
 		}, n, 0},
-		"never idle": {func(_ *fixture, c testConn) { lockstep(c.in("end of a body").out(emptyOK), n, slow, 0) }, n, 0},
+		"never idle":      {func(_ *fixture, c testConn) { lockstep(c.in("end of a body").out(emptyOK), n, slow, 0) }, n, 0},
+		"split responses": {split(get, 50, 100), n, 0},
+		"known client":    {split("GET / HTTP/1.1\r\nUser-Agent: Go-http-client/1.1\r\n\r\n", 50, 137), n, 0},
+		"proxy":           {split("GET / HTTP/1.1\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n", 50, 137), n, 0},
+
+		"second request read, split responses": {split(get, 51, 100), 0, n},
+		"responses of any size":                {split(get, 51, 137), 0, n},
 
 		"second request unread": {func(f *fixture, c testConn) { f.socket.Queued = 1; lockstep(c, n, slow, 0) }, 0, n},
-		"second request read":   {func(f *fixture, c testConn) { f.socket.SegmentsIn = 2; lockstep(c, n, slow, 0) }, 0, n},
+		"second request read":   {func(f *fixture, c testConn) { f.socket.SegmentsIn = 1; lockstep(c, n, slow, 0) }, 0, n},
 		"slow server": {func(f *fixture, c testConn) {
 			f.socket.Queued = 1
 			f.pass(5 * time.Second)

@@ -9,6 +9,7 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpcatch"
+	"trivet/internal/http/httpwatch"
 )
 
 // The parts of an exchange, in the order of the header that [Owner.Send] gets.
@@ -125,9 +126,11 @@ func (x *exchange) selectTaps() {
 		return
 	}
 	x.outcome.GRPC = x.http2 && bytes.Contains(head, []byte("\ncontent-type: application/grpc"))
-	if c.mayProbe || slices.ContainsFunc(candidates, func(t *Tap) bool { return t.Filter != nil }) {
+	isUnproven := c.mirror.Pairing() == httpwatch.Unproven
+	if c.mayProbe || isUnproven || slices.ContainsFunc(candidates, func(t *Tap) bool { return t.Filter != nil }) {
 		parseHead(&r.request, head)
 	}
+	c.callerWaits = isUnproven && cannotPipeline(&r.request)
 	if c.mayProbe && r.cfg.Probes.IsProbeRequest(&r.request, c.Caller, c.Server) {
 		candidates = nil
 	}

@@ -135,11 +135,13 @@ func (f *fixture) dial() testConn               { return f.accept(sniff.Conn{}) 
 func (f *fixture) join() testConn               { return f.accept(sniff.Conn{Joined: true, IdleSince: f.now}) }
 
 func (c testConn) in(data string) testConn {
+	c.f.socket.SegmentsIn++
 	c.Data(sniff.Segment{Direction: sniff.Input, Data: []byte(data), Time: c.f.now})
 	return c
 }
 
 func (c testConn) out(data string) testConn {
+	c.f.socket.SegmentsOut++
 	c.Data(sniff.Segment{Direction: sniff.Output, Data: []byte(data), Time: c.f.now})
 	return c
 }

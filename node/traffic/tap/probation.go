@@ -3,15 +3,21 @@
 package tap
 
 import (
+	"slices"
+	"strings"
 	"time"
 
+	"trivet/internal/http/http1"
 	"trivet/internal/http/httpwatch"
 )
 
-// A connection that is never idle cannot prove its pairing that way; see [httpwatch.Pairing]. Its
-// socket can. If the caller keeps a second request in flight, then either the server leaves that one
-// unread while it works on the first, or it reads both, and has received two segments more than it
-// has sent. So a connection passes once most samples of its socket have shown neither.
+// A connection that is never idle cannot prove its pairing that way; see [httpwatch.Pairing]. A caller
+// that always keeps a second request in flight then sends the same packets as one that waits for each
+// response. Such a connection passes only if most samples of its socket show that the server has no
+// unread input, and one of these holds:
+//
+//   - The socket's counts of segments, which cover its whole life, leave no room for a second request.
+//   - The requests come from a client that cannot pipeline.
 const (
 	// Each sample adds 1 to a score or takes suspectCost from it, down to minScore.
 	suspectCost, minScore = 4, -20
@@ -21,6 +27,33 @@ const (
 	holdTime, suspectHoldTime = time.Minute, 3 * time.Second
 )
 
+// waitingAgents are the starts of the User-Agent fields of clients that cannot pipeline.
+var waitingAgents = []string{
+	"Mozilla/", "curl/", "Go-http-client/", "Java/", "Java-http-client/", "Apache-HttpClient/", "okhttp/", "axios/", "node-fetch",
+	"python-requests/", "python-httpx/", "python-urllib3/", "Python/", "Ruby", "Faraday", "GuzzleHttp/",
+}
+
+// cannotPipeline reports whether a request comes from such a client, or through a reverse proxy.
+func cannotPipeline(req *http1.Request) bool {
+	agent := string(req.Get("user-agent"))
+	isProxied := req.Get("x-forwarded-for") != nil || req.Get("x-forwarded-proto") != nil
+	return isProxied || slices.ContainsFunc(waitingAgents, func(start string) bool { return strings.HasPrefix(agent, start) })
+}
+
+// A tally counts the segments of a connection since it was opened, and its exchanges since it was joined.
+type tally struct{ in, out, answered int }
+
+// countOwed returns the number of requests that await a response, if all exchanges have had as many
+// segments as those since an earlier tally. Otherwise the result is arbitrary, and seldom 0 or 1.
+func (t tally) countOwed(since tally) int {
+	n := t.answered - since.answered
+	if n < minAnswers {
+		return t.in - t.out
+	}
+	perExchange := func(segments int) int { return max((segments+n/2)/n, 1) }
+	return t.in/perExchange(t.in-since.in) - t.out/perExchange(t.out-since.out)
+}
+
 // A probation holds back the matches of a connection while their pairing is unproven.
 type probation struct {
 	held []*match
@@ -28,6 +61,9 @@ type probation struct {
 	unsure      uint64
 	unsureSince time.Time
 	score       int
+	// first is from the first sample. callerWaits is set if the latest request's client cannot pipeline.
+	first       *tally
+	callerWaits bool
 	// unpaired is set from the first exchange that is given up until the pairing is certain.
 	unpaired bool
 }
@@ -49,13 +85,18 @@ func (c *conn) needsSample() bool {
 
 func (c *conn) sample() {
 	s, err := c.reader.cfg.Source.Inspect(c.Conn)
-	switch {
-	case err != nil:
+	if err != nil {
 		return // it has just been closed
-	case s.Queued > 0 || s.SegmentsIn-s.SegmentsOut == 2:
-		c.score = max(c.score-suspectCost, minScore)
-	default:
+	}
+	now := tally{in: int(s.SegmentsIn), out: int(s.SegmentsOut), answered: c.mirror.Answered()}
+	if c.first == nil {
+		c.first = &now
+	}
+	switch owed := now.countOwed(*c.first); {
+	case s.Queued == 0 && (c.callerWaits || owed == 0 || owed == 1):
 		c.score++
+	case s.Queued > 0 || now.answered-c.first.answered >= minAnswers:
+		c.score = max(c.score-suspectCost, minScore)
 	}
 	if c.score >= streamScore || (c.score >= passScore && c.mirror.Answered() >= minAnswers) {
 		c.mirror.Vouch()
