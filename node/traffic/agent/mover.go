@@ -37,7 +37,7 @@ type mover struct {
 	cfg  *Config
 	pod  *forward.Pod
 	port forward.Port
-	// reconnector gets every connection, and finds out by itself which are HTTP/2.
+	// reconnector gets every connection, and finds out by itself which are gRPC.
 	reconnector *takeover.Reconnector
 	// start runs a loop until the driver stops.
 	start func(loop func(context.Context))

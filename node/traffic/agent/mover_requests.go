@@ -15,8 +15,8 @@ import (
 
 // passedHTTP2 names no request, because HPACK headers cannot be decoded without all earlier ones.
 var passedHTTP2 = forward.Warning{
-	Message: "requests on older HTTP/2 connections are missed until their callers reconnect, which they are asked to do",
-	Hint:    "the pod answers them; if you need one, send it again",
+	Message: "requests on older HTTP/2 connections are missed until their callers reconnect",
+	Hint:    "the pod answers them; " + forward.ReconnectHint,
 }
 
 // handle acts on what a caller has sent.

@@ -10,7 +10,7 @@ import (
 	"trivet/node/traffic/takeover"
 )
 
-// startReconnector asks the HTTP/2 callers of the connections that are added to the result to
+// startReconnector asks the gRPC callers of the connections that are added to the result to
 // reconnect, until stopped is done. Those that it cannot ask stay in the status.
 func (d *driver) startReconnector(stopped context.Context, port forward.Port) *takeover.Reconnector {
 	r := takeover.NewReconnector(port.Number, d.cfg.Metrics.existing.WithLabelValues(endedByGoAway).Inc)
@@ -22,13 +22,13 @@ func (d *driver) startReconnector(stopped context.Context, port forward.Port) *t
 		defer cancel()
 		defer context.AfterFunc(stopped, cancel)()
 		if err := r.Run(ctx, d.cfg.Pod.Net.Open); err != nil {
-			d.cfg.Logger.Warn("failed to ask HTTP/2 callers to reconnect", "port", port, "err", err)
+			d.cfg.Logger.Warn("failed to ask gRPC callers to reconnect", "port", port, "err", err)
 		}
 	})
 	return r
 }
 
-// reconnectOlder asks the present HTTP/2 callers of a port to reconnect, until stopped is done. A capture
+// reconnectOlder asks the present gRPC callers of a port to reconnect, until stopped is done. A capture
 // cannot decode their headers.
 func (d *driver) reconnectOlder(stopped context.Context, port forward.Port) {
 	r := d.startReconnector(stopped, port)

@@ -29,9 +29,13 @@ var (
 	}
 	unreadHTTP2 = Warning{
 		Message: "the requests on an older HTTP/2 connection cannot be read until its caller reconnects",
-		Hint:    "if you need one of them, send it again; 'trivet status WORKLOAD' shows whether such connections are left",
+		Hint:    ReconnectHint,
 	}
 )
+
+// ReconnectHint says how to get at the requests of an older HTTP/2 connection.
+const ReconnectHint = "trivet asks gRPC callers to reconnect, so send a call again; restart other callers; " +
+	"'trivet status WORKLOAD' shows whether such connections are left"
 
 // NewTapReader returns the Reader for the catches and wiretaps that [Pod.SetRules] gives to a port.
 // It calls onStatus when its status has changed. The caller must hold a reference while it runs.

@@ -34,10 +34,11 @@
 //
 // # HTTP/2
 //
-// HTTP/2 has state that cannot be moved, so a [Reconnector] asks the caller to open its next streams
+// HTTP/2 has state that cannot be moved, so a [Reconnector] asks a gRPC caller to open its next streams
 // on a new connection. It follows the frames in copies of the connection's packets, from a response
 // that answers a request which it has seen. The kernel then accepts its GOAWAY frame only if the
 // server has written nothing since the end of a frame, and checks that under the socket's lock.
+// A gRPC client repeats the calls that it had queued. Other HTTP/2 clients may fail them, and are not asked.
 //
 // Connections of other protocols are left alone: nothing shows when they could be closed.
 //

@@ -34,7 +34,7 @@ const (
 	minAttemptDelay, maxAttemptDelay = time.Millisecond, 250 * time.Millisecond
 )
 
-// A Reconnector asks the HTTP/2 callers among some connections of a port to reconnect. It reads only
+// A Reconnector asks the gRPC callers among some connections of a port to reconnect. It reads only
 // copies, and sends nothing on other connections. It is safe for concurrent use.
 type Reconnector struct {
 	port uint16
@@ -174,7 +174,7 @@ func (c *candidate) End(sniff.Direction, bool, time.Time) { c.hopeless = true }
 func (c *candidate) Close()                               { c.frameReader = frameReader{hopeless: c.hopeless} }
 
 func (c *candidate) tryGoAway() {
-	if now := time.Now(); !c.isAtBoundary() || !c.isSettled(now) || now.Before(c.retryAt) {
+	if now := time.Now(); !c.isAtBoundary() || !c.mayGoAway(now) || now.Before(c.retryAt) {
 		return
 	}
 	switch err := c.owner.writeGoAway(c.dup, c.next); {

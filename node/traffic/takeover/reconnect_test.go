@@ -55,6 +55,9 @@ func TestGoAwayLandsBetweenFrames(t *testing.T) {
 					return
 				}
 				id := request.Header().StreamID
+				if request.Header().Type != http2.FrameData {
+					continue
+				}
 				response := makeFrame(frameHeaders, flagEndHeaders, id, "\x88") + makeFrame(frameData, 1, id, payload)
 				_, _ = io.WriteString(server, response[:4096])
 				_, _ = io.WriteString(server, response[4096:])
@@ -63,7 +66,7 @@ func TestGoAwayLandsBetweenFrames(t *testing.T) {
 		callers.Go(func() {
 			in := http2.NewFramer(nil, caller)
 			for id := uint32(1); ; {
-				_, _ = io.WriteString(caller, makeFrame(frameHeaders, flagEndHeaders|1, id, "\x82\x86\x84"))
+				_, _ = io.WriteString(caller, makeCall(id, emptyMessage))
 				for id += 2; ; {
 					frame, err := in.ReadFrame()
 					data, isData := frame.(*http2.DataFrame)
