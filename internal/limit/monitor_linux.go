@@ -78,6 +78,18 @@ func (m *Monitor) IsExhausted() bool {
 	return max(usage.Memory, usage.Descriptors) >= ExhaustedMark
 }
 
+// NoteDescriptor discards the sample if fd, which the kernel has just given out, is near the limit. A burst
+// can otherwise take all descriptors between two samples, and leave none with which to serve it.
+func (m *Monitor) NoteDescriptor(fd int) {
+	var limit syscall.Rlimit
+	if m == nil || syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil || float64(fd) < highMark*float64(limit.Cur) {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.sampled = time.Time{}
+}
+
 func (m *Monitor) sample() (Usage, error) {
 	if m == nil {
 		return Usage{}, nil

@@ -2,6 +2,7 @@ package limit
 
 import (
 	"errors"
+	"math"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -71,4 +72,19 @@ func TestMeasureCountsDescriptors(t *testing.T) {
 	if after := Measure().Descriptors; after >= before || after <= 0 || before >= 1 {
 		t.Errorf("closing %d files changed the usage from %g to %g", len(files), before, after)
 	}
+}
+
+func TestHighDescriptorEndsSample(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var usage Usage
+		m := NewMonitor(func() Usage { return usage })
+		_ = m.Check()
+		usage.Descriptors = 0.95
+		m.NoteDescriptor(3)
+		before := m.IsExhausted()
+		m.NoteDescriptor(math.MaxInt32)
+		if after := m.IsExhausted(); before || !after {
+			t.Errorf("IsExhausted() = %t after a low descriptor and %t after a high one", before, after)
+		}
+	})
 }

@@ -150,6 +150,10 @@ func (a *acceptor) tryDispatch(ctx context.Context, conn net.Conn) (mustWait boo
 
 // admit reports whether the process can serve s now.
 func (a *acceptor) admit(s *inbound) bool {
+	_ = sockutil.WithFD(s.conn, func(fd int) error { // it fails only for a connection without a descriptor
+		a.forwarder.cfg.Monitor.NoteDescriptor(fd)
+		return nil
+	})
 	if a.forwarder.checkRoom() == nil {
 		return true
 	}
