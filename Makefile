@@ -11,7 +11,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test stress test-e2e proof fuzz chaos sim trivet-strict trivet-chaos example bench bench-check clean
+.PHONY: build trivet help demo demo-kubernetes image release record-release gen reference fmt check deps test stress test-e2e proof fuzz chaos sim trivet-strict trivet-chaos example bench bench-check clean
 # Tests must not overlap, and go uses all cores anyway.
 .NOTPARALLEL:
 
@@ -40,6 +40,9 @@ image: ## Build the trivet:dev image for the current cluster or Docker; TRIVET_A
 release: ## Build the archives, packages, images, chart, VS Code extension and SBOM for HEAD in dist/
 	rm -rf dist
 	bash .ci/release dist
+
+record-release: ## Have each commit in test/kit/released/releases.txt write the stored files that it still lacks in test/formats
+	go run ./test/formats/record
 
 gen: ## Regenerate protobuf code, eBPF objects, guests, the sidecar's helper and docs/reference
 	bash proto/gen.sh
