@@ -132,7 +132,10 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	voters := integrity.Client{Directory: s.dir, Replica: s.replica}
 	s.integrity = integrity.New(integrity.Config{
 		Self: s.ID(), History: s.machine, Peers: voters, Repair: voters.ReplaceState, Interval: cfg.DigestInterval, Logger: s.log,
-		IsLeader: s.replica.IsLeader,
+		Leader: func() string {
+			id, _ := s.replica.Leader()
+			return id
+		},
 	})
 	s.engine = engine.New(engine.Config{
 		Replica: integrity.Gate{Replica: s.replica, Monitor: s.integrity}, Machine: s.machine, Peers: s.pool,

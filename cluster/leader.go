@@ -226,7 +226,7 @@ func (r *leaderRunner) initCluster(ctx context.Context) error {
 		op.RestoreEpoch = uint64(time.Now().Unix())
 	}
 	results, err := r.cfg.Raft.Propose(ctx, []*commandv1.Command{{
-		Version: fsm.CommandVersion, ExpectedTerm: r.term,
+		Version: 1, ExpectedTerm: r.term, // no server has said yet what it supports
 		Op: &commandv1.Command_InitCluster{InitCluster: op},
 	}})
 	if err != nil {

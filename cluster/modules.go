@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -127,6 +128,7 @@ func (s *Server) sweepBundles(ctx context.Context) {
 			expire := &commandv1.Command{Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}
 			_, _ = s.engine.Propose(ctx, "", nil, expire) // the next round tries again
 		}
+		s.pushDiscarded(ctx)
 		removed, err := s.bundles.Sweep(func(d modbundle.Digest) bool { return s.mayBeRegistered(ctx, d) }, blobs.Grace)
 		if removed > 0 || err != nil {
 			s.log.Info("deleted unused module bundles", "removed", removed, "err", err)
@@ -134,8 +136,26 @@ func (s *Server) sweepBundles(ctx context.Context) {
 	}
 }
 
+// pushDiscarded registers those of [fsm.Machine.DiscardedBundles] that are still stored, once all servers are upgraded.
+func (s *Server) pushDiscarded(ctx context.Context) {
+	discarded := s.machine.DiscardedBundles()
+	if len(discarded) == 0 || s.engine.Version() == 1 {
+		return
+	}
+	stored, _ := s.bundles.List() // the next round tries again, as after the error below
+	for _, b := range discarded {
+		if slices.Contains(stored, b.GetDigest()) {
+			_, _ = s.engine.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{
+				Digest: b.GetDigest(), Size: b.GetSize(), Module: b.GetModule(), Version: b.GetVersion(),
+				Signature: b.GetSignature(), Signer: b.GetSigner(), UpstreamProblem: b.GetUpstreamProblem(), UpstreamTable: b.GetUpstreamTable(),
+			}}})
+		}
+	}
+}
+
 func (s *Server) mayBeRegistered(ctx context.Context, d modbundle.Digest) bool {
-	if _, ok := s.machine.Root().Bundle(d.String()); ok || !s.monitor.Decide().Ready {
+	isDiscarded := slices.ContainsFunc(s.machine.DiscardedBundles(), func(b *commandv1.BundleRow) bool { return b.GetDigest() == d.String() })
+	if _, ok := s.machine.Root().Bundle(d.String()); ok || isDiscarded || !s.monitor.Decide().Ready {
 		return true
 	}
 	// The local state may lack the bundle, although this server's copy has counted toward its majority.

@@ -193,6 +193,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log,
 		Access: svc.access, Catalog: s.catalog, IgnoreWorkloads: s.cfg.Kubernetes != nil, RecordHealth: svc.diagnosis.RecordNode,
 		RecordCopy: svc.diagnosis.RecordCopy, NodeConnected: s.isNodeConnected,
+		IsUpgraded: func() bool { return s.engine.Version() == fsm.CommandVersion },
 	})
 	carriers := carrierapi.New(carrierapi.Config{
 		Audit:   s.audit,

@@ -49,6 +49,7 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 	if n := len(op.GetSignature()); n > maxSignature || (n == 0) != (op.GetSigner() == "") {
 		return invalid("a signature must have a key ID and at most %d bytes", maxSignature)
 	}
+	t.forgetDiscarded(func(b *commandv1.BundleRow) bool { return b.GetDigest() == op.GetDigest() })
 	row, exists := t.work.bundles.get(op.GetDigest())
 	switch {
 	case exists && len(op.GetSignature()) == 0 && t.work.bundleInUse(row):
@@ -56,9 +57,6 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 	case exists:
 		row = edit(row)
 	default:
-		if res := t.makeRoomForBundle(op.GetSize()); res != nil {
-			return res
-		}
 		row = &commandv1.BundleRow{
 			Digest: op.GetDigest(), Size: op.GetSize(), Module: op.GetModule(), Version: op.GetVersion(), PushedBy: t.cmd.GetIdentity(),
 			UpstreamProblem: stringsx.Truncate(op.GetUpstreamProblem(), maxResultText), UpstreamTable: op.GetUpstreamTable(),
@@ -69,6 +67,12 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 		row.Signature, row.Signer = op.GetSignature(), op.GetSigner()
 	}
 	row.PushedAt = t.now()
+	if !exists {
+		if res := t.makeRoomForBundle(op.GetSize()); res != nil {
+			t.discardBundle(discardedBundle{row: row})
+			return res
+		}
+	}
 	put(t, &t.work.bundles, row)
 	return withBundle(row)
 }
@@ -95,7 +99,7 @@ func (t *tx) makeRoomForBundle(size uint64) *commandv1.Result {
 		if usedBytes+unusedBytes+size <= MaxBundleBytes && t.work.bundles.rows.Len() < maxBundles {
 			break
 		}
-		drop(t, &t.work.bundles, row.GetDigest())
+		t.discardBundle(discardedBundle{row: row})
 		unusedBytes -= row.GetSize()
 	}
 	return nil
@@ -123,14 +127,14 @@ func (r *Root) DescribeBundles() string {
 	return text
 }
 
-// ExpiredBundles returns the digests of the bundles that a Tick at now drops. now is in Unix nanoseconds.
-func (r *Root) ExpiredBundles(now int64) (digests []string) {
+// ExpiredBundles returns the bundles that a Tick at now drops. now is in Unix nanoseconds.
+func (r *Root) ExpiredBundles(now int64) (rows []*commandv1.BundleRow) {
 	for row := range r.Bundles {
 		if !r.bundleInUse(row) && now-r.bundleLastUsed(row) >= bundleRetention {
-			digests = append(digests, row.GetDigest())
+			rows = append(rows, row)
 		}
 	}
-	return digests
+	return rows
 }
 
 // bundleLastUsed returns when b was last pushed, or part of a rollout, in Unix nanoseconds. A rollback can

@@ -94,8 +94,8 @@ func moveTimes[R proto.Message](t *tx, tb *table[R], step int64, fields func(R) 
 
 // tick drops what expires without an owner to ask for that.
 func (t *tx) tick(*commandv1.Tick) *commandv1.Result {
-	for _, digest := range t.work.ExpiredBundles(t.now()) {
-		drop(t, &t.work.bundles, digest)
+	for _, row := range t.work.ExpiredBundles(t.now()) {
+		t.discardBundle(discardedBundle{row: row})
 	}
 	return done()
 }

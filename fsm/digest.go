@@ -8,8 +8,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// SchemaVersion identifies the canonical encoding and the row schema. Increase it
-// whenever either changes. Digests of different versions are not comparable.
+// SchemaVersion identifies the canonical encoding. Digests of different versions are not comparable, so
+// it stays as it is when rows gain fields: the encoding omits a field until a new command version sets it.
 const SchemaVersion uint32 = 21
 
 // sum is the sum of row hashes modulo 2^256. It is independent of insertion order,

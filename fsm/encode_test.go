@@ -155,9 +155,9 @@ func mapOf(t *testing.T, kind descriptorpb.FieldDescriptorProto_Type) protorefle
 	return file.Messages().Get(0).Fields().Get(0)
 }
 
-// TestSchemaVersion fails when a row's schema changes. Increase SchemaVersion and
-// rerun it with -rewrite.
-func TestSchemaVersion(t *testing.T) {
+// TestRowSchema fails when a row's schema changes. Only a command version that has not been released
+// may set a new field. See to that, and rerun the test with -rewrite.
+func TestRowSchema(t *testing.T) {
 	t.Parallel()
 	seen := map[protoreflect.FullName]string{}
 	for _, m := range []proto.Message{

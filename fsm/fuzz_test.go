@@ -129,7 +129,7 @@ func FuzzRestoreRecord(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, table uint8, row []byte) {
 		list := frames(t, snapshotOf(t, New(Options{})))
-		list[0].GetHeader().Schema = SchemaVersion + 1 // skip the digest check
+		list[0].GetHeader().Schema = SchemaVersion - 1 // skip the digest check
 		list[0].GetHeader().Revision = 1000
 		list = append(list[:1:1], &commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Record{
 			Record: &commandv1.SnapshotRecord{Table: uint32(table), Row: row},

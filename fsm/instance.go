@@ -86,6 +86,9 @@ func (t *tx) assign(module, node, digest string) {
 	// Two proposers can find the same assignment due. A new generation would void the node's
 	// result for the first, and use up an attempt.
 	if !needsAssignment(old, digest) {
+		if t.isAmbiguous() {
+			t.aside.generations[instanceKey(module, node)] = t.revision()
+		}
 		return
 	}
 	desired := deployed

@@ -26,10 +26,12 @@ type Machine struct {
 	// ring has all events, and sparse those that [Machine.WatchSparseFrom] delivers.
 	ring, sparse ring
 	digests      digests
+	migrated     atomic.Bool
 
 	// The remaining fields are owned by the goroutine that calls Apply.
 
 	work   *Root
+	aside  *setAside
 	enc    *encoder
 	failed error
 	// replaced holds the credentials of the state before the latest Restore.
@@ -42,7 +44,7 @@ func New(o Options) *Machine {
 	if size <= 0 {
 		size = DefaultRingSize
 	}
-	m := &Machine{work: newRoot(), enc: newEncoder()}
+	m := &Machine{work: newRoot(), aside: newSetAside(), enc: newEncoder()}
 	m.root.Store(m.work.publish(newRoot()))
 	m.ring.init(size)
 	m.sparse.init(size)
@@ -100,8 +102,11 @@ func (m *Machine) apply(
 	for i, c := range commands {
 		m.work.revision++
 		m.work.commandVersion = max(m.work.commandVersion, c.GetVersion())
-		t := &tx{work: m.work, enc: m.enc, cmd: c, changes: made}
+		t := &tx{work: m.work, enc: m.enc, cmd: c, changes: made, aside: m.aside}
 		t.advanceTime()
+		if t.isAmbiguous() {
+			t.weighEvidence()
+		}
 		t.start = len(t.events)
 		results[i] = t.execute(ops[i])
 		made = t.changes

@@ -112,8 +112,13 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 	for _, rollout := range slices.Collect(t.work.RolloutsOf(name)) {
 		drop(t, &t.work.rollouts, rollout.GetId())
 	}
+	t.forgetDiscarded(func(b *commandv1.BundleRow) bool { return ok && b.GetModule() == name })
 	for _, bundle := range bundles {
-		drop(t, &t.work.bundles, bundle.GetDigest())
+		if ok {
+			drop(t, &t.work.bundles, bundle.GetDigest())
+		} else {
+			t.discardBundle(discardedBundle{row: bundle, deleted: true})
+		}
 	}
 	for _, check := range slices.Collect(t.work.preflightsOf(name)) {
 		drop(t, &t.work.preflights, preflightKind.key(check))

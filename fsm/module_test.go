@@ -335,7 +335,7 @@ func TestRolledBackVersionIsKeptForADay(t *testing.T) {
 	r.applyEntry(abort)
 	for age, want := range map[int64]int{bundleRetention / 2: 0, bundleRetention: 1} {
 		if got := r.m.Root().ExpiredBundles(abort.GetTime() + age); len(got) != want {
-			t.Errorf("%d ns after the rollback, the expired bundles are %q, want %d", age, got, want)
+			t.Errorf("%d ns after the rollback, the expired bundles are %v, want %d", age, got, want)
 		}
 	}
 }

@@ -10,8 +10,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// CommandVersion is the highest command version that this build supports.
-const CommandVersion uint32 = 1
+// CommandVersion is the highest command version that this build supports. Version 2 has the rules of
+// version 1, but is unambiguous; see [setAside].
+const CommandVersion uint32 = 2
 
 // firstOp is the lowest field number of an operation in a command.
 const firstOp = 16
@@ -96,6 +97,9 @@ func MinVersion(c *commandv1.Command) (version uint32, ok bool) {
 	op, ok := appliers[reflect.TypeOf(c.GetOp())]
 	if !ok {
 		return 0, false
+	}
+	if c.GetReportSandboxes() != nil {
+		return 2, true // logs have it at version 1, but not every server of that version knows it
 	}
 	return op.minVersion, true
 }

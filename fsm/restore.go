@@ -22,11 +22,12 @@ const restoreBuffer = 64 << 10
 // checksum, digest and invariants first, and leaves the state unchanged on error.
 // Watchers receive the difference.
 func (m *Machine) Restore(r io.Reader) error {
-	root, err := readSnapshot(r)
+	root, schema, err := readSnapshot(r)
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
 	m.replaced.Store(m.Root().credentials())
+	m.migrated.Store(schema < SchemaVersion)
 	root.epoch = m.work.epoch + 1
 	m.work, m.failed = root, nil
 	published := root.publish(newRoot())
@@ -35,31 +36,31 @@ func (m *Machine) Restore(r io.Reader) error {
 	return nil
 }
 
-func readSnapshot(r io.Reader) (*Root, error) {
-	f := &frameReader{in: bufio.NewReaderSize(r, restoreBuffer), hash: sha256.New()}
-	frame, err := f.next()
+// IsMigrated reports whether the state stems from a snapshot of an earlier schema. Such a state can lack what
+// a replica has derived from the same entries in its log.
+func (m *Machine) IsMigrated() bool { return m.migrated.Load() }
+
+func readSnapshot(r io.Reader) (_ *Root, schema uint32, _ error) {
+	f := newFrameReader(r)
+	header, err := f.readHeader()
 	if err != nil {
-		return nil, err
-	}
-	header := frame.GetHeader()
-	if header == nil {
-		return nil, errors.New("no header at the start")
+		return nil, 0, err
 	}
 	l, err := newLoader(header)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	trailer, err := l.loadRecords(f)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	if err := l.finish(trailer, f.hash.Sum(nil)); err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	if _, err := f.in.ReadByte(); !errors.Is(err, io.EOF) {
-		return nil, errors.New("bytes after the trailer")
+		return nil, 0, errors.New("bytes after the trailer")
 	}
-	return l.root, nil
+	return l.root, l.schema, nil
 }
 
 // frameReader reads length-delimited frames and hashes all but trailers.
@@ -67,6 +68,46 @@ type frameReader struct {
 	in   *bufio.Reader
 	hash hash.Hash
 	buf  bytes.Buffer
+}
+
+func newFrameReader(r io.Reader) *frameReader {
+	return &frameReader{in: bufio.NewReaderSize(r, restoreBuffer), hash: sha256.New()}
+}
+
+// A NewerSnapshotError reports a snapshot from a newer version of trivet.
+type NewerSnapshotError struct {
+	// Kind says which version is too high. Known is the highest supported one.
+	Kind         string
+	Found, Known uint32
+}
+
+func (e *NewerSnapshotError) Error() string {
+	return fmt.Sprintf("the state was written by a newer trivet: it has %s %d, and this build reads up to %[1]s %[3]d; upgrade trivet",
+		e.Kind, e.Found, e.Known)
+}
+
+// CheckSnapshot reads only the header of a snapshot. The error may be a [*NewerSnapshotError].
+func CheckSnapshot(r io.Reader) error {
+	_, err := newFrameReader(r).readHeader()
+	return err
+}
+
+func (f *frameReader) readHeader() (*commandv1.SnapshotHeader, error) {
+	frame, err := f.next()
+	switch h := frame.GetHeader(); {
+	case err != nil:
+		return nil, err
+	case h == nil:
+		return nil, errors.New("no header at the start")
+	case h.GetFormat() > snapshotFormat:
+		return nil, &NewerSnapshotError{"format", h.GetFormat(), snapshotFormat}
+	case h.GetSchema() > SchemaVersion:
+		return nil, &NewerSnapshotError{"schema", h.GetSchema(), SchemaVersion}
+	case h.GetCommandVersion() > CommandVersion:
+		return nil, &NewerSnapshotError{"command version", h.GetCommandVersion(), CommandVersion}
+	default:
+		return h, nil
+	}
 }
 
 func (f *frameReader) next() (*commandv1.SnapshotFrame, error) {
@@ -113,12 +154,6 @@ func newLoader(h *commandv1.SnapshotHeader) (*loader, error) {
 	switch {
 	case h.GetFormat() != snapshotFormat:
 		return nil, fmt.Errorf("format is %d, not %d", h.GetFormat(), snapshotFormat)
-	case h.GetCommandVersion() > CommandVersion:
-		return nil, &UnknownCommandError{
-			Position: Position{Index: h.GetIndex(), Term: h.GetTerm()},
-			Version:  h.GetCommandVersion(),
-			Known:    CommandVersion,
-		}
 	case h.GetMeta() == nil:
 		return nil, errors.New("the header has no meta row")
 	case h.GetMeta().GetTime() < 0, h.GetMeta().GetSteadyTime() < 0:

@@ -30,7 +30,7 @@ func (s *Snapshot) restore(current *Root, mergeKeys func(*tx, *Root)) (*Snapshot
 	if _, err := s.WriteTo(&buf); err != nil {
 		return nil, err
 	}
-	root, err := readSnapshot(&buf)
+	root, _, err := readSnapshot(&buf)
 	if err != nil {
 		return nil, err
 	}

@@ -30,6 +30,7 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	if t.cmd.GetStampedId() == "" {
 		return stampMissing()
 	}
+	t.noteIfRefused(op)
 	if res := firstRejection(t.operatorOnly("rollouts"), checkName("module name", op.GetModule()), checkRollout(op),
 		checkLabels("selector", op.GetSelector()),
 		t.checkBundle(op.GetModule(), op.GetDigest())); res != nil {
@@ -210,7 +211,8 @@ func (t *tx) endRollout(row *commandv1.RolloutRow, state commandv1.RolloutState,
 	if old := m.GetDigest(); old != "" && old != row.GetToDigest() && !row.GetRollback() {
 		// No rollback can reach the oldest version any more.
 		if previous := m.GetPreviousDigests(); len(previous) == maxPreviousVersions {
-			drop(t, &t.work.bundles, previous[maxPreviousVersions-1])
+			oldest, _ := t.work.Bundle(previous[maxPreviousVersions-1])
+			t.discardBundle(discardedBundle{row: oldest})
 		}
 		m.PreviousDigests = append([]string{old}, m.PreviousDigests[:min(len(m.PreviousDigests), maxPreviousVersions-1)]...)
 	}

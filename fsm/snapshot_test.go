@@ -263,14 +263,14 @@ func TestRestoreRejectsCorruption(t *testing.T) {
 				f[0].GetHeader().Format = 9
 				return f
 			},
-			want: "format is 9",
+			want: "it has format 9, and this build reads up to format 1",
 		},
 		"newer commands": {
 			change: func(f []*commandv1.SnapshotFrame) []*commandv1.SnapshotFrame {
 				f[0].GetHeader().CommandVersion = 9
 				return f
 			},
-			want: "upgrade this server",
+			want: "it has command version 9, and this build reads up to command version",
 		},
 		"no meta row": {
 			change: func(f []*commandv1.SnapshotFrame) []*commandv1.SnapshotFrame {
@@ -517,7 +517,7 @@ func TestDigestOfAnotherSchemaIsNotCompared(t *testing.T) {
 	source := newFixture(t, Options{})
 	populate(source)
 	list := frames(t, snapshotOf(t, source.m))
-	list[0].GetHeader().Schema = SchemaVersion + 1
+	list[0].GetHeader().Schema = SchemaVersion - 1
 	list[len(list)-1].GetTrailer().Digest = []byte("digest of another schema")
 	checkSameState(t, source.m.Root(), restoreFixture(t, encodeFrames(t, list, false)).m.Root())
 }

@@ -31,6 +31,8 @@ type tx struct {
 	// start is the index of this command's first event.
 	start  int
 	record auditMode
+	// aside is nil in a preview.
+	aside *setAside
 }
 
 func (t *tx) revision() uint64 { return t.work.revision }

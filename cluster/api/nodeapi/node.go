@@ -19,6 +19,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -67,6 +68,8 @@ type Config struct {
 	NodeConnected func(node string) bool
 	// EndedByPeer reports whether a stream that just ended was closed by the node.
 	EndedByPeer func() bool
+	// IsUpgraded reports whether all servers support this build's commands.
+	IsUpgraded func() bool
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 	Logger   *slog.Logger
@@ -76,6 +79,8 @@ type Config struct {
 type Service struct {
 	nodesvc.UnimplementedNodeControlServer
 	cfg Config
+	// heldBack is the set of the identities of the nodes whose report waits for the servers' upgrade.
+	heldBack sync.Map
 }
 
 // New returns a Service.
@@ -101,7 +106,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 	if err := s.catchUp(ctx, hello.GetHighest()); err != nil {
 		return err
 	}
-	s.restartOnScopeChange(ctx, caller.String())
+	s.restartOnChange(ctx, caller.String())
 	op := &commandv1.PutNode{
 		Node: &commandv1.NodeRow{
 			Name: hello.GetName(), BootId: hello.GetBootId(), Version: hello.GetVersion(), StealBackend: hello.GetStealBackend(),
@@ -214,6 +219,10 @@ func (s *Service) proposeSandboxes(ctx context.Context, r *nodev1.NodeReport) er
 	_, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_ReportSandboxes{
 		ReportSandboxes: &commandv1.ReportSandboxes{Node: caller.Name, Pods: pods},
 	}})
+	if errs.Reason(err) == engine.ReasonUpgradeInProgress {
+		s.heldBack.Store(caller.String(), true)
+		return nil
+	}
 	return err
 }
 

@@ -14,13 +14,17 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// restartOnScopeChange ends a node's stream when its scope changes, so that it reports the
-// pods that were ignored before.
-func (s *Service) restartOnScopeChange(ctx context.Context, identity string) {
+// restartOnChange ends a node's stream when its scope changes or the servers' upgrade ends, so that it
+// reports again what was ignored before.
+func (s *Service) restartOnChange(ctx context.Context, identity string) {
 	before, _ := s.cfg.Core.Root().Identity(identity)
 	s.cfg.Access.Hold(ctx, func(context.Context) error {
 		if now, _ := s.cfg.Core.Root().Identity(identity); !proto.Equal(now.GetScope(), before.GetScope()) {
 			return errs.New(codes.Aborted, grants.ReasonChanged, "the restrictions of %s changed", identity).WithHint("reconnect")
+		}
+		if _, waits := s.heldBack.Load(identity); waits && s.cfg.IsUpgraded() {
+			s.heldBack.Delete(identity)
+			return errs.New(codes.Aborted, grants.ReasonChanged, "the servers have been upgraded").WithHint("reconnect")
 		}
 		return nil
 	})

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/format"
 )
 
 // Names of the files in an archive.
@@ -25,8 +26,8 @@ const (
 )
 
 const (
-	// format is the version of the archive.
-	format = 1
+	// formatVersion is the version of the archive. Each begins with a meta.json that says so.
+	formatVersion = 1
 	// maxMeta bounds meta.json and SHA256SUMS.
 	maxMeta = 1 << 20
 	// maxState is the largest size that a USTAR header can hold.
@@ -72,7 +73,7 @@ var tables = []fsm.Table{
 func describe(root *fsm.Root) Meta {
 	digest := root.Digest()
 	m := Meta{
-		Format: format, ClusterID: root.Meta().GetClusterId(), Revision: root.Revision(),
+		Format: formatVersion, ClusterID: root.Meta().GetClusterId(), Revision: root.Revision(),
 		Index: root.Position().Index, Term: root.Position().Term, RestoreEpoch: root.Meta().GetRestoreEpoch(),
 		CommandVersion: root.CommandVersion(), Schema: fsm.SchemaVersion, Digest: hex.EncodeToString(digest[:]),
 		Rows: make(map[string]int),
@@ -189,8 +190,8 @@ func extractTar(r io.Reader, visit func(b Bundle, content []byte) error) (*Archi
 	if err := json.Unmarshal(rawMeta, &m); err != nil {
 		return nil, fmt.Errorf("%w: decode %s: %w", ErrDamaged, metaName, err)
 	}
-	if m.Format != format {
-		return nil, fmt.Errorf("unsupported snapshot archive format %d (want %d)", m.Format, format)
+	if err := format.Check("the snapshot of trivet "+m.Version, m.Format, formatVersion); err != nil {
+		return nil, err
 	}
 	size, err := in.begin(stateName, maxState)
 	if err != nil {
@@ -216,7 +217,7 @@ func extractTar(r io.Reader, visit func(b Bundle, content []byte) error) (*Archi
 	// The checksums match, so a decode error indicates a version mismatch rather than
 	// corruption.
 	if decodeErr != nil {
-		return nil, fmt.Errorf("decode %s: %w", stateName, decodeErr)
+		return nil, fmt.Errorf("read the snapshot of trivet %s: %w", m.Version, decodeErr)
 	}
 	if err := verifyMeta(m, machine.Root(), size); err != nil {
 		return nil, err

@@ -17,6 +17,9 @@ import (
 // firstVersion is the command version that every build supports.
 const firstVersion = 1
 
+// ReasonUpgradeInProgress means that some server does not support an operation yet.
+const ReasonUpgradeInProgress = "UPGRADE_IN_PROGRESS"
+
 // Version returns the highest command version that all servers can apply. A member
 // without a row counts with its reported version, or the first version if it has
 // reported none.
@@ -140,7 +143,7 @@ func (e *Engine) stampVersion(cmd *commandv1.Command) error {
 func (e *Engine) selectVersion(need, local uint32) (uint32, error) {
 	version, server := e.commonVersion(local)
 	if need > version {
-		return 0, errs.New(codes.FailedPrecondition, "UPGRADE_IN_PROGRESS",
+		return 0, errs.New(codes.FailedPrecondition, ReasonUpgradeInProgress,
 			"operation requires command version %d, but server %s supports only version %d", need, server, version).
 			WithHint("upgrade all servers first: trivet status shows their versions")
 	}

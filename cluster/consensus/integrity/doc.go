@@ -8,5 +8,6 @@
 // digest stops serving, copies a peer's state and resumes once its digest matches.
 // The repair never modifies the Raft log, term or vote.
 //
-// If no digest has a majority, the Monitor only raises a health warning.
+// If no digest has a majority, the Monitor only raises a health warning. The exception is a state
+// that was migrated from an earlier schema, which gives way to the leader's.
 package integrity

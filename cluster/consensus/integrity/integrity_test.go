@@ -24,7 +24,7 @@ type fixture struct {
 	local     fakeHistory
 	voters    []string
 	reports   map[string]integrity.Report
-	isLeader  bool
+	leader    string
 	repairs   []string
 	repairErr map[string]error
 	onRepair  func()
@@ -34,7 +34,7 @@ func newFixture() *fixture {
 	f := &fixture{voters: []string{"a", "b", "c"}, reports: make(map[string]integrity.Report), repairErr: make(map[string]error)}
 	f.Monitor = integrity.New(integrity.Config{
 		Self: "a", History: &f.local, Peers: f, Logger: slog.New(slog.DiscardHandler),
-		IsLeader: func() bool { return f.isLeader },
+		Leader: func() string { return f.leader },
 		Repair: func(_ context.Context, from string) error {
 			f.repairs = append(f.repairs, from)
 			if f.onRepair != nil {
@@ -47,9 +47,13 @@ func newFixture() *fixture {
 }
 
 // fakeHistory holds a single digest.
-type fakeHistory struct{ at fsm.DigestAt }
+type fakeHistory struct {
+	at       fsm.DigestAt
+	migrated bool
+}
 
 func (h *fakeHistory) Digests(uint64) []fsm.DigestAt { return []fsm.DigestAt{h.at} }
+func (h *fakeHistory) IsMigrated() bool              { return h.migrated }
 func (h *fakeHistory) Root() *fsm.Root               { return fsm.New(fsm.Options{}).Root() }
 
 func (f *fixture) Voters() []string { return f.voters }
@@ -113,9 +117,26 @@ func TestOnlyEqualRevisionsAndSchemasAreCompared(t *testing.T) {
 	}
 }
 
+func TestMigratedStateGivesWayToLeader(t *testing.T) {
+	for _, confirmed := range []bool{false, true} {
+		f := newFixture()
+		f.leader, f.local = "c", fakeHistory{at: fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}, migrated: true}
+		if confirmed {
+			f.setDigest("c", 10, 1)
+			f.Compare(t.Context())
+		}
+		f.setDigest("b", 10, 2)
+		f.setDigest("c", 10, 3)
+		f.Compare(t.Context())
+		if adopted := slices.Equal(f.repairs, []string{"c"}); adopted == confirmed || f.Status().Disputed != confirmed {
+			t.Errorf("confirmed = %t: repair sources = %v, status = %+v", confirmed, f.repairs, f.Status())
+		}
+	}
+}
+
 func TestRepair(t *testing.T) {
 	f := newFixture()
-	f.isLeader = true
+	f.leader = "a"
 	f.local.at = fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}
 	f.setDigest("b", 10, 2)
 	f.setDigest("c", 10, 2)
@@ -126,13 +147,13 @@ func TestRepair(t *testing.T) {
 		}
 	}
 	f.onRepair = func() {
-		if f.isLeader {
+		if f.leader == "a" {
 			t.Error("state was replaced before stepping down")
 		}
 		f.local.at.Digest = [32]byte{2}
 	}
 	f.Compare(t.Context())
-	f.isLeader = false
+	f.leader = "b"
 	f.Compare(t.Context())
 	if !f.Diverged() || !slices.Contains(f.repairs, "c") {
 		t.Fatalf("diverged = %v, repair sources = %v, want true and c", f.Diverged(), f.repairs)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,6 +32,8 @@ type History interface {
 	Digests(from uint64) []fsm.DigestAt
 	// Root returns the current state.
 	Root() *fsm.Root
+	// IsMigrated is like [fsm.Machine.IsMigrated].
+	IsMigrated() bool
 }
 
 // A Report holds the digests returned by a peer.
@@ -54,8 +57,8 @@ type Config struct {
 	Self    string
 	History History
 	Peers   Peers
-	// IsLeader reports whether a repair must wait, until another server has taken the leadership.
-	IsLeader func() bool
+	// Leader returns the ID of the leader, or "". A leader is repaired once another has taken over.
+	Leader func() string
 	// Repair replaces the local state with that of the given server.
 	Repair func(ctx context.Context, from string) error
 	Logger *slog.Logger
@@ -132,10 +135,29 @@ func (m *Monitor) Compare(ctx context.Context) {
 		return
 	}
 	v := m.collectVotes(ctx, digests[0])
+	if m.adoptLeaderState(ctx, v) {
+		return
+	}
 	m.updateStatus(v)
 	if m.Diverged() {
 		m.repair(ctx, v)
 	}
+}
+
+// adoptLeaderState replaces a migrated state that no majority has confirmed. The servers have taken their
+// snapshots at different entries, so all their states can differ, and the leader's has answered the callers.
+func (m *Monitor) adoptLeaderState(ctx context.Context, v votes) (adopted bool) {
+	leader := m.cfg.Leader()
+	if !m.cfg.History.IsMigrated() || m.Status().Compared > 0 || leader == "" || slices.Contains(v.byDigest[v.at.Digest], leader) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
+	defer cancel()
+	if err := m.cfg.Repair(ctx, leader); err != nil {
+		m.cfg.Logger.Warn("failed to copy the leader's state after an upgrade", "err", err)
+		return false
+	}
+	return true
 }
 
 // votes groups the voters by their digest at one revision.
@@ -226,7 +248,7 @@ func (m *Monitor) updateStatus(v votes) {
 // repair copies the state of a server in the majority.
 func (m *Monitor) repair(ctx context.Context, v votes) {
 	_, members, ok := v.majority()
-	if !ok || m.cfg.IsLeader() {
+	if !ok || m.cfg.Leader() == m.cfg.Self {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, repairTimeout)

@@ -36,8 +36,11 @@ type identity struct {
 	pristine bool
 }
 
-// loadID reads the server's ID or generates one.
+// loadID reads the server's ID or generates one. It is the first access to a data directory.
 func loadID(dir string) (identity, error) {
+	if err := checkLayout(dir); err != nil {
+		return identity{}, err
+	}
 	raw, err := os.ReadFile(filepath.Join(dir, idFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return identity{id: uuid.NewString(), generated: true, pristine: true}, nil

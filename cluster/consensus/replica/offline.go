@@ -60,6 +60,7 @@ func openOffline(dataDir string) (*offline, error) {
 		return nil, errors.Join(err, o.store.Close())
 	}
 	state, err := raft.HasExistingState(o.store, o.store, o.snaps)
+	err = cmp.Or(err, checkLatestSnapshot(o.snaps))
 	if err == nil && !state {
 		err = fmt.Errorf("%w: %s", ErrNoState, dataDir)
 	}

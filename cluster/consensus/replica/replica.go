@@ -124,6 +124,9 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	if err != nil {
 		return nil, err
 	}
+	if err := checkLatestSnapshot(snaps); err != nil {
+		return nil, fmt.Errorf("open %s: %w", dir, err)
+	}
 	if stored, err := snaps.List(); err == nil && len(stored) == 0 {
 		if err := undoPartialBootstrap(cfg.DataDir, &self, store); err != nil {
 			return nil, fmt.Errorf("undo an interrupted bootstrap in %s: %w", dir, err)

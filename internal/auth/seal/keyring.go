@@ -9,16 +9,19 @@ import (
 	"encoding/hex"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/crypto/chacha20poly1305"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/format"
 )
 
-// format is the version byte that starts every ciphertext.
-const format = 1
+// formatVersion is the byte that starts every ciphertext. A keyring file of a later version begins with
+// the line "version N".
+const formatVersion = 1
 
 const (
 	headerLen = 1 + idLen + chacha20poly1305.NonceSizeX
@@ -105,7 +108,7 @@ func (r *Keyring) find(id string) *key {
 func (r *Keyring) Seal(context string, plaintext []byte) []byte {
 	k := r.newest()
 	out := make([]byte, 0, len(plaintext)+Overhead)
-	out = append(out, format)
+	out = append(out, formatVersion)
 	out = append(out, k.rawID[:]...)
 	nonce := k.nonce(context, plaintext)
 	out = append(out, nonce...)
@@ -133,7 +136,7 @@ func (r *Keyring) Open(context string, sealed []byte) ([]byte, error) {
 
 // KeyID returns the ID of the key that produced sealed.
 func KeyID(sealed []byte) (string, error) {
-	if len(sealed) < Overhead || sealed[0] != format {
+	if len(sealed) < Overhead || sealed[0] != formatVersion {
 		return "", corruptError("invalid format (%d bytes)", len(sealed))
 	}
 	return hex.EncodeToString(sealed[1 : 1+idLen]), nil
@@ -185,6 +188,9 @@ func Decode(data []byte) (*Keyring, error) {
 			continue
 		}
 		id, encoded, _ := strings.Cut(text, " ")
+		if version, err := strconv.Atoi(encoded); id == "version" && err == nil && version > formatVersion {
+			return nil, format.Check("the keyring", version, formatVersion)
+		}
 		secret, err := base64.StdEncoding.DecodeString(strings.TrimSpace(encoded))
 		if err != nil {
 			return nil, badKeyring("line %d: invalid base64", number)

@@ -18,7 +18,9 @@ import (
 type recorder func(commit, dir string) error
 
 // recorders holds the formats by the name of their directory.
-var recorders = map[string]recorder{}
+var recorders = map[string]recorder{
+	"log": recordLogs,
+}
 
 func main() {
 	for _, commit := range released.Commits() {
