@@ -57,7 +57,7 @@ fmt: ## Format Go and protobuf sources
 	"$$(.ci/tool golangci-lint)" fmt
 	"$$(.ci/tool buf)" format --write --path proto/trivet
 
-check: ## Run linters, type checks for other systems and the generated-code check
+check: ## Run linters, type checks for other systems, the generated-code check and the comparison with the last release
 	bash .ci/check
 
 PKG := ./...

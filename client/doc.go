@@ -9,14 +9,13 @@
 //
 // # Compatibility
 //
-// Only this package and its subpackages, [trivet/rowset] and the packages under trivet/proto
-// are APIs for other modules. All other packages can change without notice, even where Go
-// lets you import them.
+// Only this package and its subpackages, [trivet/rowset] and the packages under trivet/proto for
+// the services in docs/guides/api.md are APIs for other modules. A release that breaks one of them
+// gives the upgrade step in CHANGELOG.md. All other packages can change without notice, even where
+// Go lets you import them.
 //
 // The sentences that [trivet/client/diagnosis] returns are written for people and may change.
 // Programs should use the other fields of its results.
-//
-// Nothing has been released yet, so the supported APIs can still change too.
 //
 // # Failover
 //

@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # "make check" compares the protocols with the latest release tag
+          fetch-depth: 0 # "make check" compares with the last release
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
@@ -42,6 +42,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
+          fetch-depth: 0 # the tests of upgrades build the released commits
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       # The checkout belongs to the runner's user, and the container runs as root.
