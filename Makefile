@@ -11,15 +11,26 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build trivet help demo demo-kubernetes image release record-release gen reference fmt check deps test stress test-e2e proof fuzz chaos sim trivet-strict trivet-chaos example bench bench-check clean
+.PHONY: build trivet manuals install uninstall help demo demo-kubernetes image packages release record-release gen reference fmt check deps test stress test-e2e proof fuzz chaos sim trivet-strict trivet-chaos example bench bench-check clean
 # Tests must not overlap, and go uses all cores anyway.
 .NOTPARALLEL:
 
-build: trivet ## Build bin/trivet and, for Linux, bin/trivet-bench
+build: trivet manuals ## Build bin/trivet, its completions and man pages and, for Linux, bin/trivet-bench
 	@[ "$$(go env GOOS)" != linux ] || sh .ci/build ./cmd/trivet-bench -ldflags '$(LDFLAGS)' -o bin/
 
 trivet: ## Build only bin/trivet
 	@sh .ci/build ./cmd/trivet -ldflags '$(LDFLAGS)' -o bin/
+
+manuals:
+	@rm -rf bin/man
+	@GOOS= GOARCH= go run ./cmd/trivet/internal/docgen completions bin/completions
+	@GOOS= GOARCH= go run ./cmd/trivet/internal/docgen man bin/man '$(VERSION)' "$$(date +%F)"
+
+install: ## Install trivet, its completions and its man pages; takes PREFIX (default /usr/local) and DESTDIR
+	@sh .ci/install
+
+uninstall: ## Remove what install has installed
+	@sh .ci/install -remove
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-16s %s\n", $$1, $$2}' Makefile
@@ -37,7 +48,11 @@ image: ## Build the trivet:dev image for the current cluster or Docker; TRIVET_A
 	GOOS= GOARCH= go run ./cmd/trivet/internal/licenses -version '$(VERSION)' bin/linux-$$arch/licenses linux; \
 	docker build --file Dockerfile --target prebuilt --platform linux/$$arch --tag "$${TRIVET_IMAGE:-trivet:dev}" bin/linux-$$arch
 
-release: ## Build the archives, packages, images, chart, VS Code extension and SBOM for HEAD in dist/
+packages: ## Build this machine's archive, deb and rpm for HEAD in dist/, with Go alone
+	rm -rf dist
+	bash .ci/release -local dist
+
+release: ## Build the archives, packages, images, chart, VS Code extension and SBOM for HEAD in dist/ (needs Buildah)
 	rm -rf dist
 	bash .ci/release dist
 

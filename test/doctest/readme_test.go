@@ -25,11 +25,12 @@ func TestREADMEOnOwnPrograms(t *testing.T) {
 	if len(commands) != 7 {
 		t.Fatalf("the README has other commands than this test knows: %q", commands)
 	}
-	install, start, top, catchBug, catchGood, expect, diff := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5], commands[6]
+	// The first command installs trivet from a checkout, which test/release covers.
+	start, top, catchBug, catchGood, expect, diff := commands[1], commands[2], commands[3], commands[4], commands[5], commands[6]
 
 	u := &devUser{t: t, dir: newHome(t, harness.Binary(t), "testdata/service.py", "testdata/reloading.py"), net: netnstest.New(t)}
 	u.allowSudo()
-	u.run("mkdir bin project && mv trivet bin && cp *.py project && "+install, "")
+	u.run("mkdir project && cp *.py project && sudo install trivet /usr/local/bin && rm trivet", "")
 	u.source = "PATH=/usr/local/bin:/usr/bin:/bin; cd project"
 	api := u.serve(python + " reloading.py")
 	u.serve(service + "127.0.0.1 3000 localhost:5000")

@@ -7,10 +7,8 @@ import (
 	"debug/buildinfo"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -132,26 +130,5 @@ func unzip(t *testing.T, file, dir string) {
 	defer z.Close()
 	if err := os.CopyFS(dir, z); err != nil {
 		t.Fatal(err)
-	}
-}
-
-// run runs a bash script in dir and returns its output.
-func run(t *testing.T, dir, script string, args ...string) string {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "bash", append([]string{"-euo", "pipefail", "-c", script, "bash"}, args...)...)
-	cmd.Dir = dir
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%s: %v\n%s", script, err, out)
-	}
-	return strings.TrimSpace(string(out))
-}
-
-func expect(t *testing.T, name, text string, wants ...string) {
-	t.Helper()
-	for _, want := range wants {
-		if !strings.Contains(text, want) {
-			t.Errorf("%s lacks %q", name, want)
-		}
 	}
 }

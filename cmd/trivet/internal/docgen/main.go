@@ -1,5 +1,3 @@
-//go:build linux
-
 package main
 
 import (
@@ -25,9 +23,7 @@ func main() {
 func run(args []string) error {
 	switch {
 	case len(args) == 2 && args[0] == "reference":
-		return writeFiles(args[1], map[string]renderer{
-			"cli.md": renderCLI, "configuration.md": renderConfiguration, "roles.md": renderRoles,
-		})
+		return writeReferences(args[1])
 	case len(args) == 4 && args[0] == "man":
 		return writeFiles(args[1], manPages(args[2], args[3]))
 	case len(args) == 2 && args[0] == "completions":

@@ -1,0 +1,5 @@
+package main
+
+func writeReferences(dir string) error {
+	return writeFiles(dir, map[string]renderer{"cli.md": renderCLI, "configuration.md": renderConfiguration, "roles.md": renderRoles})
+}
