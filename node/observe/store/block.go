@@ -105,10 +105,12 @@ func (c *codec) pack(parts []part, first uint64, now time.Time) storedBlock {
 	return b
 }
 
+var errChecksum = errors.New("checksum mismatch")
+
 // unpack returns the encoded rows of b, reusing buf.
 func (c *codec) unpack(b storedBlock, buf []byte) ([]byte, error) {
 	if b.checksum != b.computeChecksum() {
-		return nil, errors.New("checksum mismatch")
+		return nil, errChecksum
 	}
 	return c.decoder.DecodeAll(b.data, buf[:0])
 }

@@ -52,7 +52,7 @@ func TestScanSkipsOtherTimesAndNamespaces(t *testing.T) {
 	}
 }
 
-func TestDatabaseWithoutIndexIsReplaced(t *testing.T) {
+func TestDatabaseWithoutIndexKeepsItsRows(t *testing.T) {
 	f, recent := openFixture(t, t.TempDir(), Options{}), Range{Since: time.Now().Add(-time.Hour)}
 	f.write("m", block(0, 1))
 	table := f.table("m")
@@ -60,12 +60,11 @@ func TestDatabaseWithoutIndexIsReplaced(t *testing.T) {
 	check(t, table.db.Exec("DROP INDEX blocks_by_time"))
 	table.io.Unlock()
 	f = f.reopen()
-	f.numbers("m", recent)
-	f.wantGap("m", CauseDamaged, 1)
-	f.write("m", block(0, 2))
-	if got := f.numbers("m", recent); !slices.Equal(got, []uint64{2}) {
-		t.Errorf("rows = %v, want the new one", got)
+	if err := f.Scan(t.Context(), "m", recent, nil); err == nil {
+		t.Error("Scan() by time succeeded without the index")
 	}
+	f.write("m", block(0, 2))
+	f.wantRows("m", 1, 2)
 }
 
 func TestCountsOutliveRows(t *testing.T) {

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,8 @@ import (
 	"os"
 
 	"github.com/ncruces/go-sqlite3"
+
+	"trivet/internal/format"
 )
 
 // Exclusive locking avoids the memory-mapped index of the write-ahead log, which
@@ -21,6 +24,9 @@ PRAGMA secure_delete = FAST;
 PRAGMA wal_autocheckpoint = 256;
 PRAGMA journal_size_limit = 2097152;
 PRAGMA synchronous = %s`
+
+// fileVersion is the format version of a database, which it records as its user_version. 0 stands for 1.
+const fileVersion = 1
 
 const createSQL = `
 PRAGMA auto_vacuum = FULL;
@@ -52,6 +58,10 @@ func openDatabase(path string, durable bool) (*database, error) {
 	}
 	db := &database{conn}
 	if err := db.setUp(durable); err != nil {
+		if log, statErr := os.Stat(path + "-wal"); statErr == nil && log.Size() > 0 {
+			// Closing would move the log into a file that may have been refused.
+			_, _ = db.Config(sqlite3.DBCONFIG_NO_CKPT_ON_CLOSE, true) // fails only for an unknown option
+		}
 		return nil, errors.Join(err, db.Close())
 	}
 	return db, nil
@@ -66,10 +76,17 @@ func (db *database) setUp(durable bool) error {
 	if err := db.Exec(fmt.Sprintf(setupSQL, synchronous)); err != nil {
 		return err
 	}
-	if tables, err := db.queryInt("SELECT count(*) FROM sqlite_schema"); err != nil || tables > 0 {
+	found, err := db.queryInt("PRAGMA user_version")
+	if err := cmp.Or(err, format.Check("the file", int(found), fileVersion)); err != nil {
 		return err
 	}
-	return db.Exec(createSQL)
+	switch tables, err := db.queryInt("SELECT count(*) FROM sqlite_schema"); {
+	case err != nil:
+		return err
+	case tables == 0:
+		return db.Exec(createSQL)
+	}
+	return db.selectBlocks(true, "false", "", nil) // finds a missing column before anything is written
 }
 
 // removeDatabase removes the log first, so that a new database never finds an old one.
@@ -82,17 +99,21 @@ func removeDatabase(path string) error {
 	return nil
 }
 
-// isDamaged reports whether err comes from the content of the file. The statements
-// are fixed, so that includes a missing column and a duplicate row ID.
+// isDamaged reports whether err shows that the file is corrupt, which includes a duplicate row ID. A file
+// with other tables, columns or members is not: another build can read its rows.
 func isDamaged(err error) bool {
-	return errors.Is(err, sqlite3.CORRUPT) || errors.Is(err, sqlite3.NOTADB) || errors.Is(err, sqlite3.CONSTRAINT)
+	return errors.Is(err, sqlite3.CORRUPT) || errors.Is(err, sqlite3.NOTADB) || errors.Is(err, sqlite3.CONSTRAINT_PRIMARYKEY)
+}
+
+func unknownLayout(cause error) error {
+	return fmt.Errorf("the file has a layout that this build does not know, and is left as it is: %w", cause)
 }
 
 // withStatement prepares sql for the duration of use.
 func (db *database) withStatement(sql string, use func(*sqlite3.Stmt) error) error {
 	stmt, _, err := db.Prepare(sql)
 	if errors.Is(err, sqlite3.ERROR) {
-		return fmt.Errorf("%w: %w", sqlite3.CORRUPT, err)
+		return unknownLayout(err) // the statements are fixed
 	}
 	if err != nil {
 		return err
@@ -125,13 +146,26 @@ func (db *database) readState() (s *state, err error) {
 		if !stmt.Step() {
 			return nil
 		}
-		if err := json.Unmarshal(stmt.ColumnRawText(0), &s); err != nil {
-			return fmt.Errorf("%w: %w", sqlite3.CORRUPT, err)
+		document := stmt.ColumnRawText(0)
+		if !json.Valid(document) {
+			return fmt.Errorf("%w: the state is not JSON", sqlite3.CORRUPT)
+		}
+		decoder := json.NewDecoder(bytes.NewReader(document))
+		decoder.DisallowUnknownFields() // the next commit would drop them
+		if err := decoder.Decode(&s); err != nil {
+			return unknownLayout(err)
 		}
 		return nil
 	})
 	return s, err
 }
+
+// These statements name their columns, so that they keep any that a later build has added.
+const (
+	insertSQL = `INSERT INTO blocks (first, count, earliest, latest, written, checksum, namespace, data)
+		VALUES (?, ?, ?, ?, ?, ?, CAST(? AS TEXT), ?)`
+	saveStateSQL = "INSERT INTO state (id, document) VALUES (1, CAST(? AS TEXT)) ON CONFLICT DO UPDATE SET document = excluded.document"
+)
 
 // commit atomically replaces blocks and saves s, whose index it trims to the blocks that remain.
 func (db *database) commit(s *state, removed, added []storedBlock) (err error) {
@@ -150,8 +184,7 @@ func (db *database) commit(s *state, removed, added []storedBlock) (err error) {
 	}
 	for _, b := range added {
 		numbers := []int64{int64(b.first), int64(b.count), b.earliest, b.latest, b.written, int64(b.checksum)}
-		const insert = "INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?, CAST(? AS TEXT), ?)"
-		if err := db.exec(insert, numbers, []byte(b.namespace), b.data); err != nil {
+		if err := db.exec(insertSQL, numbers, []byte(b.namespace), b.data); err != nil {
 			return err
 		}
 	}
@@ -164,7 +197,7 @@ func (db *database) commit(s *state, removed, added []storedBlock) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := db.exec("REPLACE INTO state VALUES (1, CAST(? AS TEXT))", nil, document); err != nil {
+	if err := db.exec(saveStateSQL, nil, document); err != nil {
 		return err
 	}
 	return db.Exec("COMMIT")

@@ -6,6 +6,9 @@
 // with the schema versions and the gaps. Readers copy a few blocks at a time and
 // hold no lock while they process them.
 //
+// Only a corrupt file or block is deleted. A file of a newer version, or with a layout that this build
+// does not know, stays as it is until it is purged, and its module's status has the error.
+//
 // # Eviction
 //
 // While the store is too large, the namespace that holds the most loses its oldest blocks.

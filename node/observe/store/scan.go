@@ -3,6 +3,8 @@ package store
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"math"
 	"time"
 
@@ -133,8 +135,11 @@ func (t *table) read(ctx context.Context, from, to uint64, r Range, visit func(f
 // for the next call.
 func (t *table) visitBlock(b storedBlock, x *index, buf []byte, visit func(first uint64, b rowset.Block) error) ([]byte, error) {
 	data, err := t.store.codec.unpack(b, buf)
-	if err != nil {
+	if errors.Is(err, errChecksum) {
 		return data, t.deleteDamaged(b, err)
+	}
+	if err != nil {
+		return data, fmt.Errorf("%s: %w", t.path, unknownLayout(err))
 	}
 	return data, visit(b.first, rowset.Block{Columns: x.columnsAt(b.first), Len: int(b.count), Data: data})
 }
