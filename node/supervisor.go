@@ -14,6 +14,7 @@ import (
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/sys/fsutil"
 	"trivet/internal/sys/timerslack"
@@ -30,10 +31,16 @@ const (
 	debugProcess      = "debug"
 )
 
+// stateDirVersion is the format version of the files in the state directory. Each database of rows has its own.
+const stateDirVersion = 1
+
 // Run runs the supervisor process, and through it the whole node, until ctx is done.
 // It checks the configuration, credentials and workloads before starting anything.
 func Run(ctx context.Context, cfg *Config) error {
 	if err := cfg.Validate(); err != nil {
+		return err
+	}
+	if err := format.CheckDir(cfg.StateDir, stateDirVersion); err != nil {
 		return err
 	}
 	settings, err := cfg.marshalSettings()

@@ -2,15 +2,22 @@ package capture
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+
+	"trivet/internal/format"
 )
+
+// encodingVersion is the format version of an encoded exchange.
+const encodingVersion = 1
 
 // An envelope is the first line of an encoded exchange, as JSON. The parts follow unchanged
 // in [encodedOrder], the request's before the response's.
 type envelope struct {
+	Version     int
 	ID          uint64
 	Origin      Origin
 	Timing      Timing
@@ -54,12 +61,13 @@ func (s *Store) Encode(id uint64) []byte {
 		return nil
 	}
 	data, _ := json.Marshal(envelope{ // cannot fail for these types
-		ID:     c.id,
-		Origin: *c.origin,
-		Timing: c.timing,
-		HTTP2:  c.http2,
-		Done:   c.done,
-		Ending: c.ending,
+		Version: encodingVersion,
+		ID:      c.id,
+		Origin:  *c.origin,
+		Timing:  c.timing,
+		HTTP2:   c.http2,
+		Done:    c.done,
+		Ending:  c.ending,
 		Messages: [2]messageEnvelope{
 			{Kept: c.request.kept, Seen: c.request.seen, Complete: c.request.complete},
 			{Kept: c.response.kept, Seen: c.response.seen, Complete: c.response.complete},
@@ -88,7 +96,9 @@ func Decode(r io.Reader, withBody bool) (*Exchange, error) {
 	in := bufio.NewReader(r)
 	line, _ := in.ReadSlice('\n') // an incomplete line does not parse
 	var v envelope
-	if err := json.Unmarshal(line, &v); err != nil {
+	err := json.Unmarshal(line, &v)
+	// A newer version explains a member of another type.
+	if err := cmp.Or(format.Check("it", v.Version, encodingVersion), err); err != nil {
 		return nil, err
 	}
 	c := snapshot{slot: slot{id: v.ID, origin: &v.Origin, timing: v.Timing, http2: v.HTTP2, done: v.Done, ending: v.Ending}}

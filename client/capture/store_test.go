@@ -13,6 +13,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 
 	"trivet/internal/http/httpwatch"
+	_ "trivet/test/kit/strict"
 )
 
 const (

@@ -266,8 +266,11 @@ func (e *Env) configureServers(o Options) error {
 	}
 	_, err = e.NewServers(o.Servers, func(i int, s *launch.Server) error {
 		// A server from an earlier run keeps its address, which is part of the Raft state.
-		if old, err := config.Load[cluster.ConfigFile](e.ConfigPath(s.Name)); err == nil {
+		switch old, err := config.Load[cluster.ConfigFile](e.ConfigPath(s.Name)); {
+		case err == nil:
 			s.Config, s.AdminAddr = *old, old.Admin
+		case !errors.Is(err, os.ErrNotExist):
+			return err
 		}
 		s.Config.ApplicationAPI.Port = cmp.Or(o.APIPort, s.Config.ApplicationAPI.Port)
 		upstream := &s.Config.Upstream

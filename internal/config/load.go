@@ -14,12 +14,16 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/sys/fsutil"
 )
 
 // maxFileBytes protects against a mistaken path to a huge file. Real files, even
 // with embedded certificates, are tens of KiB.
 const maxFileBytes = 4 << 20
+
+// Every file may have the top-level key versionKey. One without it has version 1.
+const versionKey, fileVersion = "formatVersion", 1
 
 // Defaulter is implemented by configuration types that have default values.
 type Defaulter interface {
@@ -58,6 +62,12 @@ func Parse[T any](name string, data []byte) (*T, error) {
 	}
 	if string(doc) == "null" { // empty or only comments
 		return out, nil
+	}
+	// This comes first, because a newer file's keys would be reported as mistakes.
+	var top map[string]json.RawMessage
+	_ = json.Unmarshal(doc, &top) // checkDocument reports anything but a mapping
+	if err := format.CheckText(name, string(top[versionKey]), fileVersion); err != nil {
+		return nil, err
 	}
 	if err := checkDocument(name, doc, out); err != nil {
 		return nil, err

@@ -96,6 +96,9 @@ func (c *checker) checkList(path string, raw json.RawMessage, t reflect.Type) {
 }
 
 func (c *checker) checkFields(path string, object map[string]json.RawMessage, t reflect.Type) {
+	if path == "" {
+		delete(object, versionKey)
+	}
 	known := Fields(t)
 	names := slices.Sorted(maps.Keys(known))
 	for _, key := range slices.Sorted(maps.Keys(object)) {

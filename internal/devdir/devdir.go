@@ -8,6 +8,9 @@ import (
 	"github.com/gofrs/flock"
 )
 
+// Version is the format version of the directory. The servers, the node and the credentials in it have their own.
+const Version = 1
+
 // Files in the directory.
 const (
 	// LockFile is locked while the cluster runs.

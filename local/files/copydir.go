@@ -11,6 +11,7 @@
 package files
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"trivet/internal/format"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -76,7 +78,7 @@ func openCopyDir(dir string) (*copyDir, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := checkCopyDir(dir); err != nil {
+	if err := cmp.Or(checkCopyDir(dir), format.CheckDir(filepath.Join(dir, stateDir), stateVersion)); err != nil {
 		return nil, err
 	}
 	_, err = os.Lstat(dir)

@@ -13,6 +13,8 @@ import (
 const (
 	// recordFormat is a line of the journal. Unlike JSON, it preserves any name.
 	recordFormat = "%q %t %d %d\n"
+	// stateVersion is the format version of the files in stateDir.
+	stateVersion = 1
 	// maxObsolete is the number of superseded records at which the journal is compacted.
 	maxObsolete = 4096
 )

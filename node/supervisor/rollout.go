@@ -72,7 +72,7 @@ type header struct {
 func (h header) checkCompatible(cfg *DaemonConfig) error {
 	switch {
 	case h.Version != stateVersion:
-		return needsRestart("the state's format has changed")
+		return needsRestart(fmt.Sprintf("its state has version %d, and this build reads version %d", h.Version, stateVersion))
 	case h.Name != cfg.Name:
 		return needsRestart("name has changed")
 	case h.Steal != cfg.Steal:

@@ -21,6 +21,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/kube"
 	"trivet/internal/kube/kubeapi"
 	"trivet/internal/sys/fsutil"
@@ -33,6 +34,8 @@ const (
 	keyKeyring  = seal.FileName
 	// keysFile, in the data directory, holds the Secret's data as JSON.
 	keysFile = "ca.json"
+	// keysVersion is the format version of the Secret's data.
+	keysVersion = 1
 )
 
 // keys is the content of the Secret.
@@ -68,6 +71,9 @@ func generateKeys(cluster string) (*keys, error) {
 
 // parseKeys parses the data of the Secret. source names it in errors.
 func parseKeys(source string, data map[string][]byte) (*keys, error) {
+	if err := format.CheckText(source, string(data[format.FileName]), keysVersion); err != nil {
+		return nil, err
+	}
 	root, err := pki.ParseRoot(data[keyRootCert], data[keyRootKey])
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)

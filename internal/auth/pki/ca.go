@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/format"
 )
 
 const (
@@ -26,6 +27,12 @@ const (
 
 // noExpiry is the date of a certificate without an expiry (RFC 5280, section 4.1.2.5).
 var noExpiry = time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC)
+
+// HasOwnExpiry reports whether c is an issuing CA with an end date, as the first release made them, for
+// a year. trivet ignores that date, but other programs do not.
+func HasOwnExpiry(c *x509.Certificate) bool {
+	return c.IsCA && c.MaxPathLenZero && c.NotAfter.Before(noExpiry)
+}
 
 // RootHint is the hint for a root certificate that expires.
 const RootHint = `renew the root; see "The root certificate expires" in docs/guides/runbook.md`
@@ -88,6 +95,9 @@ func InitCA(dir, cluster string, now time.Time) (*CA, error) {
 
 // LoadCA reads the CA in dir. It does not need the root key or check expiry.
 func LoadCA(dir string) (*CA, error) {
+	if err := format.CheckDir(dir, dirVersion); err != nil {
+		return nil, err
+	}
 	root, err := readCACert(dir, caRootCert)
 	if err != nil {
 		return nil, err

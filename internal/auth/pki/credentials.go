@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -36,7 +37,7 @@ const (
 type Credentials struct {
 	// ID is the identity of the leaf.
 	ID ID
-	// NotBefore and NotAfter bound the period in which the entire chain is valid.
+	// NotBefore and NotAfter are those of the leaf. An issuing CA is valid whenever its root is.
 	NotBefore, NotAfter time.Time
 
 	dir     string // empty for in-memory credentials
@@ -87,14 +88,6 @@ func parseCredentials(rootPEM, chainPEM, keyPEM []byte, dir string) (*Credential
 	for _, c := range rootCerts {
 		creds.roots.AddCert(c)
 	}
-	for _, c := range chain[1:] {
-		if c.NotAfter.Before(creds.NotAfter) {
-			creds.NotAfter = c.NotAfter
-		}
-		if c.NotBefore.After(creds.NotBefore) {
-			creds.NotBefore = c.NotBefore
-		}
-	}
 	// Verify as of NotAfter so that expired credentials can be loaded for renewal.
 	if err := verifyChain(chain, creds.roots, x509.ExtKeyUsageClientAuth, creds.NotAfter); err != nil {
 		return nil, err
@@ -114,6 +107,9 @@ func tlsCertificate(chain []*x509.Certificate, key *ecdsa.PrivateKey) tls.Certif
 // LoadCredentials reads the credentials in dir and verifies them like ParseCredentials. It
 // completes a renewal that was interrupted by a crash.
 func LoadCredentials(dir string) (*Credentials, error) {
+	if err := format.CheckDir(dir, dirVersion); err != nil {
+		return nil, err
+	}
 	data := map[string][]byte{}
 	for _, name := range []string{RootFile, ChainFile, KeyFile} {
 		creds, err := readFile(dir, name, "specify a directory with complete credentials, or issue new ones")
@@ -178,15 +174,7 @@ func (c *Credentials) ValidAt(now time.Time) error {
 	if c.HasExpiredRoot(now) {
 		hint += "; your copy of the root certificate has expired too, so an operator may first have to " + RootHint
 	}
-	if err := checkValidity(c.Leaf(), now, "your certificate ("+c.ID.String()+")", hint); err != nil {
-		return err
-	}
-	for _, cert := range c.chain[1:] {
-		if err := checkValidity(cert, now, "the issuing CA of your certificate ("+c.ID.String()+")", hint); err != nil {
-			return err
-		}
-	}
-	return nil
+	return checkValidity(c.Leaf(), now, "your certificate ("+c.ID.String()+")", hint)
 }
 
 // RenewAt returns the time at which a third of the lifetime remains.

@@ -17,7 +17,7 @@
 // A CA directory contains root.crt, root.key, issuing.crt and issuing.key. The root
 // key is needed only to rotate the issuing CA and to renew the root, and should be kept
 // offline. A credentials directory contains ca.crt, tls.crt and tls.key. Files have mode
-// 0600 and directories 0700.
+// 0600 and directories 0700. Package format says how a directory records its version.
 //
 // # Concurrency
 //

@@ -11,12 +11,16 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/sys/fsutil"
 )
 
 // maxFileSize limits certificate and key files. A chain of three P-256 certificates
 // is about 3 KiB.
 const maxFileSize = 64 << 10
+
+// dirVersion is the format version of a CA's directory and of a credentials directory.
+const dirVersion = 1
 
 type file struct {
 	name string
@@ -26,6 +30,9 @@ type file struct {
 // writeNew atomically creates each file in dir, in order, and removes them again on
 // error. It fails if any exists, because an overwritten key cannot be recovered.
 func writeNew(dir, hint string, files []file) (err error) {
+	if err := format.CheckDir(dir, dirVersion); err != nil {
+		return err
+	}
 	for _, f := range files {
 		path := filepath.Join(dir, f.name)
 		_, statErr := os.Lstat(path)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -70,8 +71,8 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 		return s.renewInMemory(ctx, sign, nil)
 	}
 	unlock, err := lock(ctx, s.dir)
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
-		// A read-only directory must not let the certificate expire.
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) || errors.Is(err, format.ErrNewer) {
+		// A directory that cannot be written must not let the certificate expire.
 		return s.renewInMemory(ctx, sign, err)
 	}
 	if err != nil {
@@ -254,8 +255,11 @@ func completeReplace(dir string, rootPEM, chainPEM []byte, mismatch error) (*Cre
 	return creds, nil
 }
 
-// lock excludes other processes from renewing the credentials in dir.
+// lock excludes other processes from renewing the credentials in dir. It fails if this build must not write them.
 func lock(ctx context.Context, dir string) (unlock func(), err error) {
+	if err := format.CheckDir(dir, dirVersion); err != nil {
+		return nil, err
+	}
 	l, err := fsutil.Lock(ctx, filepath.Join(dir, lockFile))
 	if err != nil {
 		return nil, err

@@ -18,6 +18,7 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 )
 
 // File names within a bundle.
@@ -27,6 +28,9 @@ const (
 	// An eBPF object is named objectPrefix + GOARCH + objectSuffix.
 	objectPrefix, objectSuffix = "program.", ".o"
 )
+
+// bundleVersion is the format version of a bundle. A later one is recorded in the archive's first file, [format.FileName].
+const bundleVersion = 1
 
 // Size limits in bytes.
 const (
@@ -146,6 +150,9 @@ func IsArchive(raw []byte) bool {
 // is proportional to len(raw). Errors are of type [errs.Error].
 func Open(raw []byte) (*Bundle, error) {
 	b, err := open(raw)
+	if errors.Is(err, format.ErrNewer) {
+		return nil, err
+	}
 	if err != nil {
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid module bundle: %w", err).
 			WithHint("create bundles with `trivet module build`")
@@ -153,7 +160,20 @@ func Open(raw []byte) (*Bundle, error) {
 	return b, nil
 }
 
+func checkVersion(raw []byte) error {
+	r := tar.NewReader(bytes.NewReader(raw))
+	if h, err := r.Next(); err != nil || h.Name != format.FileName {
+		return nil
+	}
+	const maxVersionBytes = 20
+	text, _ := io.ReadAll(io.LimitReader(r, maxVersionBytes)) // readFiles reports a truncated archive
+	return format.CheckText("the module bundle", string(text), bundleVersion)
+}
+
 func open(raw []byte) (b *Bundle, err error) {
+	if err := checkVersion(raw); err != nil {
+		return nil, err
+	}
 	if len(raw) > MaxSize {
 		return nil, fmt.Errorf("bundle has %d bytes, at most %d are allowed", len(raw), MaxSize)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/local/runsession/localapi"
 )
 
@@ -79,6 +80,9 @@ func (a archive) read(id string, withBody bool) (*capture.Exchange, error) {
 	}
 	defer f.Close()
 	e, err := capture.Decode(f, withBody)
+	if errors.Is(err, format.ErrNewer) {
+		return nil, fmt.Errorf("read %s: %w", a.path(id), err)
+	}
 	if err != nil {
 		return nil, errs.Errorf(codes.NotFound, "request %s is damaged: %w", id, err)
 	}

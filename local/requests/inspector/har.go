@@ -56,8 +56,12 @@ func EncodeHAR(results iter.Seq2[json.RawMessage, error]) ([]byte, error) {
 	return json.Marshal(object{"log": log})
 }
 
+// harSourceVersion is the format version of a [harSource].
+const harSourceVersion = 1
+
 // A harSource is the member "_trivet" of an entry. It has what HAR cannot say.
 type harSource struct {
+	Version int `json:"version"`
 	// ID names the capture, which has the masked values, on the machine that wrote the file.
 	ID        string `json:"id"`
 	Namespace string `json:"namespace"`
@@ -90,7 +94,7 @@ func encodeHAREntry(id string, e *capture.Exchange, repeats ...harRepeat) (json.
 	response["content"], response["redirectURL"] = content, masked.header.Get("location")
 	ms := func(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 	source := harSource{
-		ID: id, Namespace: e.Namespace, Workload: e.Workload, Port: e.Port, Repeats: repeats,
+		Version: harSourceVersion, ID: id, Namespace: e.Namespace, Workload: e.Workload, Port: e.Port, Repeats: repeats,
 		MaskedBinary: r.binary && r.bodyMasked, PartialResponse: isPartial(&e.Response, masked),
 	}
 	switch err := checkReplayable(e); {

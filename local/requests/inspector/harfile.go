@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/build"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 )
 
 // harEnd follows the last entry of a [HARFile].
@@ -34,6 +35,9 @@ func NewHARFile(stateDir, path string) (*HARFile, error) {
 		replaceable := info.Mode().IsRegular()
 		if replaceable && info.Size() > 0 {
 			_, err = readHAR(path)
+		}
+		if errors.Is(err, format.ErrNewer) {
+			return nil, fmt.Errorf("replace %s: %w", path, err)
 		}
 		if !replaceable || err != nil {
 			return nil, errs.Errorf(codes.AlreadyExists, "%s exists and is not a HAR file", path).

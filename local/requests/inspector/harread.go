@@ -22,6 +22,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 )
 
 // A harEntry has the members of an entry that a replay needs. Their names match without regard to case.
@@ -79,6 +80,12 @@ func readHAR(path string) ([]harEntry, error) {
 func parseHAR(data []byte) ([]harEntry, error) {
 	var file struct{ Log struct{ Entries []harEntry } }
 	err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\ufeff")), &file)
+	// A newer version explains a member of another type.
+	for _, entry := range file.Log.Entries {
+		if entry.Source != nil && entry.Source.Version > harSourceVersion {
+			return nil, format.Check("it", entry.Source.Version, harSourceVersion)
+		}
+	}
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return nil, fmt.Errorf("it is not a valid HAR file: line %d: %w", 1+bytes.Count(data[:syntax.Offset], []byte("\n")), err)
 	}

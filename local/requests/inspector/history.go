@@ -16,6 +16,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/local/runsession/localapi"
 )
 
@@ -112,6 +113,9 @@ func (h *History) List(ctx context.Context, filter string) (l Listing, _ error) 
 			return Listing{}, err
 		}
 		e, err := h.read(file.Name(), false)
+		if errors.Is(err, format.ErrNewer) { // leaving it out would make another request the latest
+			return Listing{}, err
+		}
 		if err != nil { // the file has repeats, or is temporary, removed or damaged
 			continue
 		}

@@ -23,11 +23,13 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/module/modbundle"
 )
 
 const (
-	magic = "trivet events 1\n"
+	// The first line is magic and the version.
+	magic, version = "trivet events ", 1
 	// maxHeader limits the header's line, in bytes.
 	maxHeader = 1 << 20
 
@@ -74,7 +76,7 @@ func NewWriter(w io.Writer, b *modbundle.Bundle) (io.WriteCloser, error) {
 		return nil, err
 	}
 	z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
-	if _, err := io.WriteString(z, magic); err != nil {
+	if _, err := fmt.Fprintf(z, "%s%d\n", magic, version); err != nil {
 		return nil, err
 	}
 	return z, json.NewEncoder(z).Encode(Header{
@@ -134,6 +136,13 @@ func readHeader(file io.ReadSeeker) (*Reader, error) {
 		return nil, errFormat
 	}
 	line, err := r.src.ReadSlice('\n')
+	if err != nil {
+		return nil, damaged(err)
+	}
+	if err := format.CheckText("the file", string(line), version); err != nil {
+		return nil, err
+	}
+	line, err = r.src.ReadSlice('\n')
 	if err := cmp.Or(err, json.Unmarshal(line, &r.Header)); err != nil {
 		return nil, damaged(err)
 	}

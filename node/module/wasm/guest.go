@@ -3,12 +3,14 @@
 package wasm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 
 	"github.com/tetratelabs/wazero/api"
 
+	"trivet/internal/format"
 	"trivet/internal/module/modbundle"
 )
 
@@ -61,7 +63,7 @@ func (p *Program) Start(ctx context.Context, rowSize int) (*Guest, error) {
 // handshake checks the ABI version, obtains the input buffer and passes the parameters.
 func (g *Guest) handshake() error {
 	if v := g.call(g.module.ExportedFunction("trivet_abi"), 0); g.fault == nil && v != abiVersion {
-		return fmt.Errorf("unsupported ABI version %d, want %d", v, abiVersion)
+		return cmp.Or(format.Check("the guest's ABI", int(v), abiVersion), fmt.Errorf("unsupported ABI version %d, want %d", v, abiVersion))
 	}
 	g.input = g.call(g.module.ExportedFunction("trivet_input"), inputSize)
 	if g.fault != nil {

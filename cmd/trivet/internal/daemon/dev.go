@@ -26,6 +26,7 @@ import (
 	"trivet/dev/devenv"
 	"trivet/internal/devdir"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/output/render"
 	"trivet/internal/output/shell"
 	"trivet/internal/sys/fsutil"
@@ -242,6 +243,9 @@ func claimDir(ctx context.Context, dir string) (io.Closer, error) {
 		return nil, errs.Errorf(codes.FailedPrecondition, "read the state directory: %w", err).WithHint("choose another --dir")
 	}
 	// A cluster overwrites files.
+	if err := format.CheckDir(dir, devdir.Version); err != nil {
+		return nil, err
+	}
 	hasCluster := slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == devdir.LockFile })
 	if len(entries) > 0 && !hasCluster {
 		return nil, errs.Errorf(codes.FailedPrecondition, "%s has files of its own", dir).WithHint("choose a new or empty --dir")

@@ -34,6 +34,8 @@ func TestDevRefusesUnsuitableDirectories(t *testing.T) {
 	f := &clitest.Fixture{T: t, Commands: Commands()}
 	for want, files := range map[string]fstest.MapFS{
 		"has files of its own":         {"env": {}},
+		"written by a newer trivet":    {devdir.LockFile: {}, "format-version": {Data: []byte("2\n")}},
+		"newKey: unknown key":          {devdir.LockFile: {}, "server-1.yaml": {Data: []byte("newKey: 1")}, "server-2.yaml": {}, "server-3.yaml": {}},
 		"was created with --servers 1": {devdir.LockFile: {}, "server-1.yaml": {}},
 	} {
 		dir := t.TempDir()

@@ -31,6 +31,7 @@ func TestSink(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"values": testValues, "many nodes": testManyNodes, "overlapping processes": testOverlap, "dropped tables": testDroppedTables,
 		"failing modules": testFailingModules, "outage": testOutage, "wiped and restored nodes": testRestoredNode, "TLS": testTLS,
+		"newer tables":         testNewerTables,
 		"lost commit response": func(f *fixture) { testStall(f, "UPDATE trivet_cursors") },
 		"abandoned COPY":       func(f *fixture) { testStall(f, "PGCOPY") },
 	} {
@@ -147,6 +148,19 @@ func testFailingModules(f *fixture) {
 	check(f, locker.Exec(f.Context(), "COMMIT").Close())
 	n.awaitExport("a")
 	f.want("SELECT a.n, healthy.n FROM a, healthy", "1 1")
+}
+
+func testNewerTables(f *fixture) {
+	n := f.newNode("node", f.TempDir())
+	n.write("m", counter, number(1))
+	n.start().awaitExport("m")
+	f.query("COMMENT ON TABLE trivet_cursors IS 'format-version 2'")
+	n.write("m", rowset.Column{Name: "other", Type: rowset.Uint}, number(2))
+	n.awaitError("m", "it has version 2, and this build reads up to version 1")
+	f.want("SELECT n, next_row FROM m, trivet_cursors", "1 2")
+	f.query("COMMENT ON TABLE trivet_cursors IS 'the words of an administrator'")
+	n.awaitExport("m")
+	f.want("SELECT other FROM m WHERE trivet_row = 2", "2")
 }
 
 func testOutage(f *fixture) {

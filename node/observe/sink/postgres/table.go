@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"trivet/internal/format"
 	"trivet/internal/rows/pgdb"
 	"trivet/rowset"
 )
@@ -30,6 +31,21 @@ const createCursorsSQL = `CREATE TABLE trivet_cursors (
 	module text NOT NULL, node text NOT NULL, store uuid NOT NULL,
 	next_row bigint NOT NULL, skipped_rows bigint NOT NULL DEFAULT 0, updated timestamptz NOT NULL DEFAULT now(),
 	PRIMARY KEY (node, store));`
+
+// tablesVersion is the format version of the cursors and of the modules' tables.
+const tablesVersion = 1
+
+// versionSQL returns the version in the comment on the cursors, as in "format-version 2". Version 1 has none.
+const versionSQL = `SELECT substring(obj_description(to_regclass('trivet_cursors'), 'pg_class') FROM '^` + format.FileName + ` ([0-9]+)')`
+
+// checkVersion returns an error if a newer node has changed the tables, which all nodes share.
+func checkVersion(ctx context.Context, c *conn) error {
+	results, err := c.Exec(ctx, versionSQL).ReadAll()
+	if err != nil {
+		return err
+	}
+	return format.CheckText("the table trivet_cursors", string(results[0].Rows[0][0]), tablesVersion)
+}
 
 // tableName returns the name of a module's table, which needs no quotes.
 func tableName(module string) string { return strings.ReplaceAll(module, "-", "_") }

@@ -32,6 +32,9 @@ func hasCode(err error, code string) bool {
 
 // export commits one batch, creating or extending the tables if necessary.
 func (e *exporter) export(ctx context.Context, c *conn) error {
+	if err := checkVersion(ctx, c); err != nil {
+		return err
+	}
 	err := e.copyBatch(ctx, c)
 	switch {
 	case hasCode(err, lockNotAvailable):
