@@ -161,7 +161,7 @@ func (f *facts) checkAuthority(out *findings) {
 			"the cluster has no issuing CA, so it cannot issue or renew certificates")
 		return
 	}
-	cluster.add("issuer", healthy, "", "valid as long as the root")
+	f.checkIssuer(cluster, issuers[0])
 	for _, root := range pki.ListCertificates(f.rootPEM) {
 		if issuers[0].CheckSignatureFrom(root) == nil {
 			f.checkRoot(cluster, root.NotAfter)
@@ -170,6 +170,25 @@ func (f *facts) checkAuthority(out *findings) {
 	}
 	cluster.add("root", critical, "append the root to the server's ca.crt and restart it",
 		"%s does not trust the root of the issuing CA", f.local.GetServer().GetName())
+}
+
+// issuerNotice is how long before an issuing CA's own end date doctor warns.
+const issuerNotice = 90 * 24 * time.Hour
+
+func (f *facts) checkIssuer(sub subject, issuer *x509.Certificate) {
+	const (
+		lasting = "valid as long as the root"
+		limited = lasting + ", but only until %s for older builds of trivet and for other programs, such as grpcurl"
+	)
+	end := formatTime(issuer.NotAfter)
+	switch {
+	case !pki.HasOwnExpiry(issuer):
+		sub.add("issuer", healthy, "", lasting)
+	case issuer.NotAfter.Sub(f.now) < issuerNotice:
+		sub.add("issuer", warning, "run `trivet admin ca rotate --dir DIR` with the root key", limited, end)
+	default:
+		sub.add("issuer", healthy, "", limited, end)
+	}
 }
 
 func (f *facts) checkRoot(sub subject, notAfter time.Time) {

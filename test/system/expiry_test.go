@@ -35,6 +35,12 @@ type agingCluster struct {
 
 func startAgingCluster(t *testing.T) *agingCluster {
 	t.Helper()
+	return startAgingClusterWith(t, "trivet")
+}
+
+// startAgingClusterWith has the command creator make the CA and the first credentials.
+func startAgingClusterWith(t *testing.T, creator string) *agingCluster {
+	t.Helper()
 	if runtime.GOARCH != "amd64" {
 		t.Skip("injecting a clock offset needs amd64")
 	}
@@ -44,7 +50,7 @@ func startAgingCluster(t *testing.T) *agingCluster {
 	c.Defaults.SetDefaults()
 	c.faults = devtest.FaultFile(c.Path("faults"))
 	c.setDay(t, 0)
-	c.mustRun(t, "trivet admin ca init prod server/server-1 server/server-2 server/server-3 operator/olga --dir pki")
+	c.mustRun(t, creator+" admin ca init prod server/server-1 server/server-2 server/server-3 operator/olga --dir pki")
 	c.mustRun(t, "mv pki/ca/root.key . && mkdir -p .config/trivet node && cp -r pki/operators/olga .config/trivet")
 	c.mustRun(t, "echo 'workloads: []' > workloads.yaml")
 	var peers []cluster.PeerConfig

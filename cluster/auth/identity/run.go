@@ -10,6 +10,7 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/auth/enroll"
+	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
@@ -94,7 +95,7 @@ func (a *Authority) reconcileKeys(ctx context.Context, root *fsm.Root) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
-	if activeKey(root, KindIssuing) == nil {
+	if a.needsImport(root) {
 		if err := a.importCA(ctx); err != nil {
 			a.cfg.Logger.Warn("failed to import issuing CA", "err", err, "hint", errs.From(err).Hint)
 		}
@@ -103,13 +104,20 @@ func (a *Authority) reconcileKeys(ctx context.Context, root *fsm.Root) {
 	a.reseal(ctx, root)
 }
 
+// needsImport reports whether the cluster lacks an issuing CA, or has one that expires for other programs
+// although this server has made a lasting one with the root key.
+func (a *Authority) needsImport(root *fsm.Root) bool {
+	active := activeKey(root, KindIssuing)
+	return active == nil || (a.cfg.HasRootKey && slices.ContainsFunc(pki.ListCertificates(active.GetPublic()), pki.HasOwnExpiry))
+}
+
 // importCA stores the issuing CA from the server's credentials in the state.
 func (a *Authority) importCA(ctx context.Context) error {
 	if len(a.cfg.Issuing) == 0 {
 		return nil
 	}
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)
-	if err != nil || activeKey(root, KindIssuing) != nil {
+	if err != nil || !a.needsImport(root) {
 		return err
 	}
 	i, err := provision.DecodeSealedCA(a.cfg.Issuing)

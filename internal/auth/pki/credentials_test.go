@@ -164,22 +164,3 @@ func TestLoadExpiredCredentials(t *testing.T) {
 		}
 	}
 }
-
-func TestCredentialsExpireWithIssuer(t *testing.T) {
-	t.Parallel()
-	root, ca := newTestRoot(t)
-	end, short := testNow.Add(time.Hour), *ca.issuing
-	short.NotAfter = end
-	ca.issuing = signCert(t, &short, ca.root, &ca.issuingKey.PublicKey, root.key)
-	b := forge(t, ca, ca, forged{uris: []string{"spiffe://prod/node/n"}, notAfter: end.Add(time.Hour)})
-	got, err := ParseCredentials(b.rootPEM, b.ChainPEM(), b.keyPEM)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !got.NotAfter.Equal(end) {
-		t.Errorf("NotAfter = %v, want %v", got.NotAfter, end)
-	}
-	if err := got.ValidAt(end.Add(time.Second)); errs.Reason(err) != ReasonExpired {
-		t.Errorf("after the issuing CA: %v, want %s", err, ReasonExpired)
-	}
-}

@@ -31,6 +31,7 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.Ext
 	if len(certs) > maxChain || hasOtherKey {
 		return chainError(x509.UnknownAuthorityError{}, certs, now)
 	}
+	certs = withoutIssuerExpiry(certs)
 	intermediates := x509.NewCertPool()
 	for _, c := range certs[1:] {
 		intermediates.AddCert(c)
@@ -51,6 +52,20 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.Ext
 		}
 	}
 	return nil
+}
+
+// withoutIssuerExpiry returns certs with copies of the issuing CAs that never expire, so that each lasts as
+// long as its root. One for which [HasOwnExpiry] holds cannot be replaced while the root key is offline.
+func withoutIssuerExpiry(certs []*x509.Certificate) []*x509.Certificate {
+	certs = slices.Clone(certs)
+	for i, c := range certs {
+		if i > 0 && HasOwnExpiry(c) {
+			lasting := *c
+			lasting.NotAfter = noExpiry
+			certs[i] = &lasting
+		}
+	}
+	return certs
 }
 
 // chainError adds a reason and a hint to a crypto/x509 verification error. certs is not empty.

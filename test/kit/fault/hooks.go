@@ -21,6 +21,7 @@ const rootKeyHook = `if _, err := os.Stat(f.DataDir + "/ca.json"); err == nil {
 var Hooks = append(placeHooks(), []overlay.Patch{
 	callHook,
 	{File: "cluster/configfile.go", Old: "src, err := pki.OpenSource(f.Credentials)", New: rootKeyHook},
+	{File: "cluster/services.go", Old: "s.authority, err = identity.New(", New: "authority.HasRootKey = len(cfg.Issuing) > 0; OLD"},
 	{File: "internal/actor/faults.go", New: actorHooks},
 	{File: "internal/actor/system.go", Old: "s.root.core.register()", New: "OLD; go fault.WatchActors(s.root.core.interrupt)"},
 	{File: "internal/actor/system.go", Old: "import (", New: importFault},

@@ -36,8 +36,10 @@ type caCert struct {
 	Hash     string    `json:"hash"`
 	Serial   string    `json:"serial"`
 	NotAfter time.Time `json:"notAfter"`
-	Active   bool      `json:"active,omitempty"`
-	Retired  bool      `json:"retired,omitempty"`
+	// OwnNotAfter is the end date in an issuing CA's certificate, if it has one. Only other programs enforce it.
+	OwnNotAfter time.Time `json:"ownNotAfter,omitzero"`
+	Active      bool      `json:"active,omitempty"`
+	Retired     bool      `json:"retired,omitempty"`
 }
 
 func viewCACert(c *x509.Certificate, active bool) caCert {
@@ -69,9 +71,12 @@ func viewCA(r *operatorv1.GetAuthorityResponse) caView {
 		for _, c := range pki.ListCertificates(i.GetCertificate()) {
 			view := viewCACert(c, i.GetActive())
 			view.Retired = i.GetRetired()
+			if pki.HasOwnExpiry(c) {
+				view.OwnNotAfter = c.NotAfter
+			}
 			for _, root := range roots {
 				if c.CheckSignatureFrom(root) == nil {
-					view.NotAfter = root.NotAfter // it has no expiry of its own
+					view.NotAfter = root.NotAfter // it lasts as long as its root
 				}
 			}
 			v.Issuing = append(v.Issuing, view)
@@ -92,6 +97,9 @@ func printCA(a *cli.App, v caView) error {
 				use = "active"
 			} else if c.Retired {
 				use = "retired"
+			}
+			if !c.OwnNotAfter.IsZero() && !c.Retired {
+				use += "; for other programs than trivet, until " + c.OwnNotAfter.Format(time.DateOnly)
 			}
 			fmt.Fprintf(w, "issuing CA   %s  expires %s  %s\n", c.Hash, c.NotAfter.Format(time.DateOnly), use)
 		}
