@@ -19,7 +19,17 @@ type recorder func(commit, dir string) error
 
 // recorders holds the formats by the name of their directory.
 var recorders = map[string]recorder{
-	"log": recordLogs,
+	"columns":    byTest("test/formats/files"),
+	"config":     byTest("test/formats/files"),
+	"containers": byTest("node/workload/containerd"),
+	"handover":   byTest("node/supervisor"),
+	"home":       byTest("test/formats/files"),
+	"log":        recordLogs,
+	"module":     byTest("test/formats/files"),
+	"pki":        byTest("test/formats/files"),
+	"postgres":   byTest("node/observe/sink/postgres"),
+	"rows":       byTest("test/formats/files"),
+	"secret":     byTest("cluster/kubernetes/bootstrap"),
 }
 
 func main() {

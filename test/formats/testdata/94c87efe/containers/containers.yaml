@@ -1,0 +1,1 @@
+{"boot":"boot","records":[{"namespace":"k8s.io","id":"0123abcd","labels":{"app":"web"},"created":"2027-01-05T17:33:45.11453761Z","updated":"2027-01-05T17:33:45.114537701Z","pid":7,"name":"web","ports":[{"Name":"http","Number":80,"Protocol":"TCP","Listen":"","App":"","Host":""}],"hasHealthCheck":true,"mounts":["/data"],"cgroups":["/kubepods/0123abcd"],"hostNetwork":true}]}
