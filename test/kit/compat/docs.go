@@ -12,8 +12,8 @@ import (
 
 var (
 	codeSpan = regexp.MustCompile("`([^`]+)`")
-	// shownWord matches a word as code, as a JSON string, as a flag, or in the first column of a listing.
-	shownWord = regexp.MustCompile("`([\\w./-]+)`" + `|"([\w./-]+)"|(--[\w-]+)|^([\w./-]+)  `)
+	// shownWord matches a word as code, as a JSON string, as a flag, or in the first column of a listing or table.
+	shownWord = regexp.MustCompile("`([\\w./-]+)`" + `|"([\w./-]+)"|(--[\w-]+)|^([\w./-]+)  |^\| ([a-z_]+) `)
 	// protoLink matches the API guide's link to a service that is not internal.
 	protoLink      = regexp.MustCompile(`\]\(\.\./\.\./(proto/trivet/[\w/]+)\)`)
 	flagSyntax     = regexp.MustCompile(`^(?:(-\w), )?(--[\w-]+)(.*)`)
@@ -23,7 +23,8 @@ var (
 
 // readDocs reads the user docs. Other checks keep the pages of docs/reference true to the code.
 func (s *surface) readDocs(tree fs.FS) error {
-	for _, pattern := range []string{"README.md", "docs/guides/*.md", "docs/tutorials/*.md", "docs/reference/*.md", "modules/*/module.yaml"} {
+	patterns := []string{"README.md", "docs/guides/*.md", "docs/tutorials/*.md", "docs/reference/*.md", "modules/*/module.yaml"}
+	for _, pattern := range patterns {
 		files, _ := fs.Glob(tree, pattern) // the patterns are valid
 		for _, file := range files {
 			data, err := fs.ReadFile(tree, file)
@@ -53,21 +54,30 @@ func (s *surface) readPage(page, text string) {
 		if page == "api.md" {
 			s.sdk = append(s.sdk, submatches(protoLink, line)...)
 		}
+		if page == "cli.md" {
+			s.readCommand(page, heading, line)
+		}
 		switch {
 		case strings.HasPrefix(line, "##"):
 			heading, columns = strings.TrimLeft(line, "# "), nil
-			if page == "cli.md" && strings.HasPrefix(heading, "trivet ") {
-				s.promise(page, heading)
-			}
-		case page == "cli.md" && strings.HasPrefix(line, "Aliases: "):
-			for alias := range strings.FieldsSeq(strings.TrimPrefix(line, "Aliases:")) {
-				s.promise(page, heading[:strings.LastIndex(heading, " ")+1]+strings.TrimRight(alias, ",."))
-			}
 		case !strings.HasPrefix(line, "| "):
 		case strings.HasPrefix(line, "| `"):
 			s.readRow(page, heading, columns, splitCells(line))
 		default:
 			columns = splitCells(line)
+		}
+	}
+}
+
+// readCommand reads a line of the CLI reference that names a command, or the aliases of the one in heading.
+func (s *surface) readCommand(page, heading, line string) {
+	if strings.HasPrefix(line, "##") && strings.Contains(line, "# trivet ") {
+		s.promise(page, strings.TrimLeft(line, "# "))
+	}
+	if aliases, ok := strings.CutPrefix(line, "Aliases: "); ok {
+		parent := heading[:strings.LastIndex(heading, " ")+1]
+		for alias := range strings.FieldsSeq(aliases) {
+			s.promise(page, parent+strings.TrimRight(alias, ",."))
 		}
 	}
 }
@@ -79,6 +89,9 @@ func (s *surface) readRow(page, heading string, columns, cells []string) {
 		row[strings.ToLower(column)] = cells[i]
 	}
 	stated := "default " + cmp.Or(append(submatches(statedDefault, row["description"]), "none")...)
+	if row["default"] != "" {
+		stated = "default " + row["default"]
+	}
 	for _, name := range codeSpans(cells[0]) {
 		switch page {
 		case "cli.md":
@@ -87,9 +100,6 @@ func (s *surface) readRow(page, heading string, columns, cells []string) {
 				s.promise(page, command+" "+m[2], label("shorthand", m[1]), "syntax "+m[2]+m[3], stated)
 			}
 		case "configuration.md":
-			if row["default"] != "" {
-				stated = "default " + row["default"]
-			}
 			s.promise("configuration.md, "+heading, name, label("type", row["type"]), label("scope", row["scope"]), stated)
 		case "metrics.md":
 			s.promise(page, name, "type "+row["type"])

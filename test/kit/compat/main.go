@@ -88,8 +88,8 @@ func checkChangelog(changes []change, base, tree fs.FS, commit string) error {
 		return nil
 	}
 	return fmt.Errorf("programs that follow the docs of the release %s would break:\n\n%s\n"+
-		"Undo that or, if users gain from it, add this under \"## Unreleased\" in CHANGELOG.md. One entry can start with several names.\n\n%s",
-		commit, &report, strings.Join(slices.Sorted(maps.Keys(missing)), "\n"))
+		"Undo that or, if users gain from it, add this under \"## Unreleased\" in CHANGELOG.md.\n"+
+		"One entry can start with several names.\n\n%s", commit, &report, strings.Join(slices.Sorted(maps.Keys(missing)), "\n"))
 }
 
 var (
