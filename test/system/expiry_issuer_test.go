@@ -23,9 +23,9 @@ func TestIssuingCAOfOneYear(t *testing.T) {
 			requireNoError(t, c.node.Start())
 			c.awaitHealthy(t)
 		}
-		c.mustRun(t, fmt.Sprintf(`trivet login --token "$(trivet admin token create --role client --name dana)" --name dana --server %s --context dana`,
+		c.mustRun(t, fmt.Sprintf(`trivet login --token "$(trivet admin token create --role viewer --name dana)" --name dana --server %s --context dana`,
 			c.addresses[0]))
-		c.await(t, "trivet list --context dana", "")
+		c.await(t, "trivet admin node list --context dana", "node-1")
 	}
 	t.Run("root key offline", func(t *testing.T) {
 		c := startAgingClusterWith(t, old)
