@@ -29,6 +29,7 @@ import (
 	"trivet/local/requests/inspector"
 	"trivet/node"
 	"trivet/node/module/eventfile"
+	"trivet/node/module/instance"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
 	"trivet/rowset"
@@ -126,6 +127,13 @@ func TestUnknownFilesAreRefusedAndKept(t *testing.T) {
 			ft.Must(w.Write([]byte("9")))
 			ft.Check(w.Flush())
 			return second(modbundle.Open(append(raw.Bytes(), readFile("exits.trivet")...)))
+		}, refusal},
+		"guest": {"module", func() {}, func(ctx context.Context) error {
+			b := ft.Must(modbundle.Open(readFile("exits.trivet")))
+			const returns = "\x04\x00\x41%c\x0b" // the body of trivet_abi
+			b.Wasm = bytes.Replace(b.Wasm, fmt.Appendf(nil, returns, 2), fmt.Appendf(nil, returns, 9), 1)
+			events := ft.Must(eventfile.NewReader(bytes.NewReader(readFile("exits.events")), b))
+			return second(instance.Replay(ctx, instance.Config{Bundle: b, Sink: func(int, rowset.Block) {}}, events))
 		}, refusal},
 		"events": {"module", func() {}, func(context.Context) error {
 			var file bytes.Buffer

@@ -19,7 +19,7 @@ func readFile(path ...string) []byte { return ft.Must(os.ReadFile(filepath.Join(
 func TestReleasedPKI(t *testing.T) {
 	ft.Run(t, "pki", func(t *testing.T, dir string) {
 		ft.Trivet(t, "admin", "ca", "init", "prod", "server/server-1", "node/node-1", "client/dana", "operator/olga", "--dir", dir)
-	}, func(t *testing.T, dir string) any {
+	}, func(_ *testing.T, dir string) any {
 		caDir, server := filepath.Join(dir, "ca"), filepath.Join(dir, "servers/server-1")
 		ca := ft.Must(pki.LoadCA(caDir))
 		rootCert, rootKey, err := ft.Must(pki.ParseRoot(ca.RootPEM(), readFile(caDir, "root.key"))).PEM()

@@ -92,7 +92,8 @@ func readRows(t *testing.T, dir string) any {
 	var cells []string
 	for series := range counts.Series() {
 		for _, c := range series.Cells {
-			cells = append(cells, fmt.Sprintln(series.Key.Pod, c.First.UTC(), c.Last.UTC(), c.Requests, c.Rows, c.Latency, c.Queued, c.Max, c.Percentile(0.5), c.Examples))
+			cell := fmt.Sprintln(series.Pod, c.First.UTC(), c.Last.UTC(), c.Requests, c.Rows, c.Latency, c.Queued, c.Max, c.Percentile(0.5), c.Examples)
+			cells = append(cells, cell)
 		}
 	}
 	slices.Sort(cells)

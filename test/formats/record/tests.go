@@ -49,7 +49,8 @@ func runTest(commit, pkg, dir string) error {
 	}
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = home
-	cmd.Env = []string{"HOME=" + home, "PATH=" + bin + ":" + os.Getenv("PATH"), "TZ=UTC", formattest.RecordVariable + "=" + filepath.Base(dir)}
+	format, path := filepath.Base(dir), bin+":"+os.Getenv("PATH")
+	cmd.Env = []string{"HOME=" + home, "PATH=" + path, "TZ=UTC", formattest.RecordVariable + "=" + format}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)
 	}
@@ -74,7 +75,7 @@ func buildTest(commit, pkg, out string) error {
 	if err := os.WriteFile(out+".json", overlay, 0o600); err != nil {
 		return err
 	}
-	cmd := exec.Command("go", "-C", source, "test", "-c", "-tags=e2e", "-vet=off", "-ldflags=-s -w", "-overlay="+out+".json", "-o", out, "./"+pkg)
+	cmd := exec.Command("go", "-C", source, "test", "-c", "-tags=e2e", "-vet=off", "-overlay="+out+".json", "-o", out, "./"+pkg)
 	cmd.Stderr = os.Stderr
 	return cmd.Run()
 }

@@ -85,6 +85,19 @@ func viewCA(r *operatorv1.GetAuthorityResponse) caView {
 	return v
 }
 
+func (c caCert) describeUse() string {
+	use := "verify only"
+	if c.Active {
+		use = "active"
+	} else if c.Retired {
+		return "retired"
+	}
+	if !c.OwnNotAfter.IsZero() {
+		use += "; for other programs than trivet, until " + c.OwnNotAfter.Format(time.DateOnly)
+	}
+	return use
+}
+
 func printCA(a *cli.App, v caView) error {
 	return render.Object(a.Printer(), v, func(w io.Writer) error {
 		fmt.Fprintf(w, "cluster      %s\n", v.Cluster)
@@ -92,16 +105,7 @@ func printCA(a *cli.App, v caView) error {
 			fmt.Fprintf(w, "root         %s  expires %s\n", c.Hash, c.NotAfter.Format(time.DateOnly))
 		}
 		for _, c := range v.Issuing {
-			use := "verify only"
-			if c.Active {
-				use = "active"
-			} else if c.Retired {
-				use = "retired"
-			}
-			if !c.OwnNotAfter.IsZero() && !c.Retired {
-				use += "; for other programs than trivet, until " + c.OwnNotAfter.Format(time.DateOnly)
-			}
-			fmt.Fprintf(w, "issuing CA   %s  expires %s  %s\n", c.Hash, c.NotAfter.Format(time.DateOnly), use)
+			fmt.Fprintf(w, "issuing CA   %s  expires %s  %s\n", c.Hash, c.NotAfter.Format(time.DateOnly), c.describeUse())
 		}
 		for _, k := range v.SealKeys {
 			use := "decrypt only"
