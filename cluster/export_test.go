@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/serverhealth"
 	"trivet/fsm"
+	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // Escalate simulates a failure of the current term's actors.
@@ -25,6 +27,15 @@ func (s *Server) SetClockOffset(id string, offset time.Duration) { s.dir.Observe
 
 // HasHeardFrom reports whether this server has processed an answer of the named server to a Hello.
 func (s *Server) HasHeardFrom(name string) bool { return s.dir.RTTs()[name] > 0 }
+
+// AnnounceCommandVersion makes this server's row say that it supports the version.
+func (s *Server) AnnounceCommandVersion(ctx context.Context, version uint32) error {
+	row := &commandv1.ServerRow{Id: s.ID(), Name: s.cfg.Name, Address: s.local.Address, BootId: s.local.BootID, CommandVersion: version}
+	_, err := s.engine.Propose(ctx, s.local.Identity.String(), nil, &commandv1.Command{
+		Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{Server: row}},
+	})
+	return err
+}
 
 // Corrupt modifies the local state without going through the log.
 func (s *Server) Corrupt() error {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"trivet/cluster/consensus/engine"
+	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -252,5 +253,44 @@ func TestSupersededControlStreamEnds(t *testing.T) {
 	must(t, err)
 	if _, err := first.Recv(); !errtest.Is(err, "FAILED_PRECONDITION: another daemon") {
 		t.Errorf("the first stream got %v, want it to end", err)
+	}
+}
+
+// In a hand-over, the process that is about to retire may register last.
+func TestOverwrittenNodeRegistersAgain(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, 1)
+	upgraded := hello("node-2", nil)
+	upgraded.Hello.Version = "v2"
+	stream, _, err := f.sync(f.Servers[0], "node-2", upgraded)
+	must(t, err)
+	_, _, err = f.sync(f.Servers[0], "node-2", hello("node-2", nil))
+	must(t, err)
+	if _, err := stream.Recv(); !errtest.Is(err, "UNAVAILABLE: another process has registered") {
+		t.Errorf("the new process's stream got %v, want it to end", err)
+	}
+}
+
+func TestSandboxesWaitForUpgrade(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, 1)
+	server := f.Servers[0].Server
+	report := hello("node-2", nil)
+	report.Workloads = &nodev1.Workloads{SandboxedPods: map[string]string{"uid": "kata"}}
+	countSandboxes := func() (nodesvc.NodeControl_SyncClient, int) {
+		stream, _, err := f.sync(f.Servers[0], "node-2", report)
+		must(t, err)
+		row, _ := server.State().Root().Node("node-2")
+		return stream, len(row.GetSandboxedPods())
+	}
+	wait.Until(t, "the server has registered", func() bool { return server.State().Root().Len(fsm.TableServers) == 1 })
+	must(t, server.AnnounceCommandVersion(f.ctx, 1))
+	stream, before := countSandboxes()
+	must(t, server.AnnounceCommandVersion(f.ctx, fsm.CommandVersion))
+	if _, err := stream.Recv(); !errtest.Is(err, "ACCESS_CHANGED: the servers have been upgraded") {
+		t.Errorf("the stream got %v, want it to end", err)
+	}
+	if _, after := countSandboxes(); before != 0 || after != 1 {
+		t.Errorf("the state has %d sandboxed pods during the upgrade and %d after it, want 0 and 1", before, after)
 	}
 }

@@ -63,8 +63,8 @@ func (s *Service) RecordNode(node, address string, req *nodev1.ReportHealthReque
 	report.Traffic = copySample(s.cfg.Root(), req.GetTraffic())
 	for _, p := range req.GetProblems()[:min(len(req.GetProblems()), maxProblems)] {
 		check, level, text := p.GetCheck(), p.GetLevel(), p.GetMessage()
-		if level != critical {
-			level = warning
+		if level != warning {
+			level = critical // the report of another build may say it in another way
 		}
 		if nodeHints[check] == "" {
 			check = "process"

@@ -207,8 +207,15 @@ func (f *facts) compareServer(sub subject, s *server) {
 		sub.add("behind", critical, "check the server's disk and its connection to the leader",
 			"at revision %d of %d, more than %s behind", s.health.GetRevision(), highest, interval)
 	}
-	if info.GetVersion() != self.GetVersion() {
-		sub.add("version", warning, "finish the upgrade", "runs %s, but %s runs %s", info.GetVersion(), self.GetName(), self.GetVersion())
+	versions := fmt.Sprintf("runs %s, but %s runs %s", info.GetVersion(), self.GetName(), self.GetVersion())
+	switch {
+	case info.GetSchema() != self.GetSchema():
+		sub.add("version", critical, "stop the servers that run the earlier version, and start them with the later one",
+			"%s, and they cannot compare their states", versions)
+	case info.GetVersion() != self.GetVersion():
+		sub.add("version", warning, "finish the upgrade", "%s", versions)
+	case info.GetCommandVersion() != self.GetCommandVersion():
+		sub.add("version", warning, "finish the upgrade", "runs another build of %s than %s", info.GetVersion(), self.GetName())
 	}
 }
 

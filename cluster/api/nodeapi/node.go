@@ -47,6 +47,8 @@ const (
 	maxWorkloads   = 10_000
 	maxPods        = 10_000
 	catchUpTimeout = 10 * time.Second
+	// handoverGrace is about the longest time for which two processes of a node both have a stream.
+	handoverGrace = 5 * time.Second
 )
 
 // Config configures a [Service].
@@ -123,7 +125,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 		return err
 	}
 	defer nodestream.Attach(ctx, s.cfg.Registry, actors.ControlStreamID(caller.Name))()
-	return s.serveControl(ctx, stream, caller.Name, hello.GetBootId())
+	return s.serveControl(ctx, stream, op.GetNode())
 }
 
 // ListPodOwners returns the workloads of the calling node's pods.
@@ -248,10 +250,12 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 }
 
 // serveControl receives reports, and sends the desired state on every change, until the stream ends.
-func (s *Service) serveControl(ctx context.Context, stream nodesvc.NodeControl_SyncServer, node, bootID string) error {
-	levelExpiry := time.NewTimer(0)
-	defer levelExpiry.Stop()
+func (s *Service) serveControl(ctx context.Context, stream nodesvc.NodeControl_SyncServer, registered *commandv1.NodeRow) error {
+	node := registered.GetName()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
 	var sent *nodev1.DesiredState
+	var overwritten time.Time
 	var root *fsm.Root
 	update := func(batch fsm.Batch) error {
 		// needsAck is set if even an equal state must be sent, for the node to acknowledge.
@@ -260,9 +264,16 @@ func (s *Service) serveControl(ctx context.Context, stream nodesvc.NodeControl_S
 		switch row, ok := root.Node(node); {
 		case !ok:
 			return errs.Errorf(codes.Unavailable, "node %q is no longer registered", node).WithHint("reconnect")
-		case row.GetBootId() != bootID:
+		case row.GetBootId() != registered.GetBootId():
 			// The row and the workloads are another daemon's now. This one must register again to restore its own.
 			return newNameTakenError(node)
+		case hasHello(row, registered):
+			overwritten = time.Time{}
+		case overwritten.IsZero():
+			overwritten = time.Now()
+		case time.Since(overwritten) >= handoverGrace:
+			// Both sides of a hand-over register, in either order. The one that is left must do so last.
+			return errs.Errorf(codes.Unavailable, "another process has registered node %q", node).WithHint("reconnect")
 		}
 		state := describeNode(root, node, s.cfg.Sessions.APIPort())
 		state.Fence = sent.GetFence() // a new fence alone is no change
@@ -273,19 +284,33 @@ func (s *Service) serveControl(ctx context.Context, stream nodesvc.NodeControl_S
 			}
 			sent = state
 		}
-		levelExpiry.Stop()
+		timer.Stop()
 		if until := nextLevelExpiry(sent); until != 0 {
 			// When this override expires, another one may apply.
-			levelExpiry.Reset(time.Until(time.Unix(0, until)))
+			timer.Reset(time.Until(time.Unix(0, until)))
+		}
+		if !overwritten.IsZero() {
+			timer.Reset(handoverGrace - time.Since(overwritten))
 		}
 		return nil
 	}
 	return nodestream.Stream{
-		Core: s.cfg.Core, Stopping: s.cfg.Stopping, Node: node, Timer: levelExpiry.C, Update: update,
+		Core: s.cfg.Core, Stopping: s.cfg.Stopping, Node: node, Timer: timer.C, Update: update,
 		Affects: func(root *fsm.Root, e fsm.Event) bool { return mayChangeDesiredState(root, e, node) },
 		Receive: func() error { return s.recvReport(ctx, stream) },
 		Pong:    func() error { return stream.Send(new(nodev1.DesiredState)) },
 	}.Run(ctx)
+}
+
+// hasHello reports whether two rows agree in the fields that come from a node's hello.
+func hasHello(row, registered *commandv1.NodeRow) bool {
+	a, b, hello := row.ProtoReflect(), registered.ProtoReflect(), new(nodev1.NodeHello).ProtoReflect().Descriptor().Fields()
+	for i := range hello.Len() {
+		if field := a.Descriptor().Fields().ByName(hello.Get(i).Name()); field != nil && !a.Get(field).Equal(b.Get(field)) {
+			return false
+		}
+	}
+	return true
 }
 
 func mayChangeDesiredState(root *fsm.Root, e fsm.Event, node string) bool {
