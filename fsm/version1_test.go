@@ -60,12 +60,14 @@ func TestReportOfRepeatedAssignment(t *testing.T) {
 	t.Parallel()
 	for _, reportsSecond := range []bool{false, true} {
 		r := newFixture(t, Options{})
-		r.applyAt(1, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", Modules: true}}}})
+		node := &commandv1.NodeRow{Name: "n", Modules: true}
+		r.applyAt(1, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: node}}})
 		r.applyAt(1, cmdPutBundle("m", "v1"))
 		r.applyAt(1, cmdStartRollout("m", "v1"))
 		m, _ := r.m.Root().Module("m")
 		generation := r.applyAt(1, cmdAssign("m", m.GetGeneration(), "v1", "n")).GetRevision()
-		if second := r.applyAt(1, cmdAssign("m", m.GetGeneration(), "v1", "n")).GetRevision(); reportsSecond {
+		second := r.applyAt(1, cmdAssign("m", m.GetGeneration(), "v1", "n")).GetRevision()
+		if reportsSecond {
 			generation = second
 		}
 		r.applyAt(1, cmdReportInstance("m", "n", generation, instanceSucceeded))

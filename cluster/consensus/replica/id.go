@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"trivet/cluster/consensus/logstore"
+	"trivet/internal/format"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -38,7 +39,7 @@ type identity struct {
 
 // loadID reads the server's ID or generates one. It is the first access to a data directory.
 func loadID(dir string) (identity, error) {
-	if err := checkLayout(dir); err != nil {
+	if err := format.CheckDir(dir, layoutVersion); err != nil {
 		return identity{}, err
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, idFile))

@@ -4,24 +4,13 @@ package replica
 
 import (
 	"errors"
-	"path/filepath"
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/fsm"
-	"trivet/internal/format"
 )
 
-// layoutVersion covers the files of a data directory, but not the commands and rows in them. A directory
-// of a later version has it in layoutFile.
-const layoutVersion, layoutFile = 1, "version"
-
-func checkLayout(dataDir string) error {
-	version, err := loadNumber(filepath.Join(dataDir, layoutFile))
-	if err != nil {
-		return err
-	}
-	return format.Check("the data directory "+dataDir, int(version), layoutVersion)
-}
+// layoutVersion covers the files of a data directory, but not the commands and rows in them.
+const layoutVersion = 1
 
 // checkLatestSnapshot refuses a snapshot of a newer build. Raft would pass over it and take an older one.
 func checkLatestSnapshot(snaps *logstore.Snapshots) error {

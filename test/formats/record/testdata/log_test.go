@@ -201,7 +201,8 @@ func (v values) collect(m protoreflect.Message) {
 		if fd.IsList() {
 			value = value.List().Get(random.IntN(value.List().Len()))
 		}
-		if byKind, byName := keysOf(fd); fd.Message() == nil {
+		if fd.Message() == nil {
+			byKind, byName := keysOf(fd)
 			v[byKind], v[byName] = append(v[byKind], value), append(v[byName], value)
 		} else if !fd.IsMap() {
 			v.collect(value.Message())
