@@ -16,6 +16,7 @@ import (
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/dockertest"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/released"
 )
 
 // A release is a directory of release files.
@@ -52,7 +53,11 @@ func TestRelease(t *testing.T) {
 			`Version="`+r.version+`"`, `"version": "`+r.version+`"`)
 	})
 	t.Run("packages", func(t *testing.T) {
-		t.Log(run(t, "testdata", `bash boot.sh "$@"`, t.TempDir(), r.dir, r.version))
+		old, err := released.Build(released.Last())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Log(run(t, "testdata", `bash boot.sh "$@"`, t.TempDir(), r.dir, r.version, filepath.Join(old, "..", "..")))
 	})
 }
 

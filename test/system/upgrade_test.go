@@ -21,6 +21,7 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/portmux"
+	"trivet/internal/timing/retry"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -32,33 +33,37 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// TestRollingUpgrade upgrades the servers one by one under write load. A new
+// TestNewOperationWaitsForUpgrade upgrades the servers one by one under write load. A new
 // operation must be rejected until all servers support it, no acknowledged write
 // may be lost, and the final states must match.
-func TestRollingUpgrade(t *testing.T) {
+func TestNewOperationWaitsForUpgrade(t *testing.T) {
 	needs.Proof(t)
 	older := bintest.Build(t, bintest.Program{Package: bintest.Trivet, Static: true, Patches: fault.OlderBuild})
 	newer := bintest.Build(t, bintest.Program{Package: bintest.Trivet, Static: true, Patches: fault.NewerBuild})
 	c := harness.StartServersWithBinary(t, older)
 	ctx := harness.Deadline(t, 3*time.Minute)
 	writes := startKeyWriter(ctx, t, c)
-	for i, server := range c.Dev.Servers {
+	for i := range c.Dev.Servers {
 		awaitWrites(t, writes)
 		if err := proposeNewOperation(ctx, t, c); errs.Code(err) != codes.FailedPrecondition || errs.From(err).Reason != "UPGRADE_IN_PROGRESS" {
 			t.Errorf("new operation with %d servers upgraded: got %v, want UPGRADE_IN_PROGRESS", i, err)
 		}
-		if err := server.Stop(); err != nil {
-			t.Fatal(err)
-		}
-		server.Path = newer
-		if err := server.Start(); err != nil {
-			t.Fatal(err)
-		}
-		if err := c.Dev.WaitReady(ctx, i); err != nil {
-			t.Fatalf("upgraded %s: %v", server.Name, err)
-		}
+		restartWith(t, c, i, newer)
 	}
 	wait.For(t, 30*time.Second, "the new operation is accepted", func() error { return proposeNewOperation(ctx, t, c) })
+	wantAllWrites(ctx, t, c, writes)
+}
+
+func restartWith(t *testing.T, c *harness.Cluster, server int, exe string) {
+	t.Helper()
+	requireNoError(t, c.Dev.Servers[server].Stop())
+	c.Dev.Servers[server].Path = exe
+	c.Restart(t, server)
+}
+
+// wantAllWrites stops the writer, and checks that all servers have its writes and the same state.
+func wantAllWrites(ctx context.Context, t *testing.T, c *harness.Cluster, writes *keyWriter) {
+	t.Helper()
 	awaitWrites(t, writes)
 	acked := writes.stop()
 	for i, op := range c.Ops.Clients {
@@ -136,6 +141,7 @@ func startKeyWriter(ctx context.Context, t *testing.T, c *harness.Cluster) *keyW
 			cancel()
 			if err == nil {
 				w.acked.Add(1)
+				_ = retry.Sleep(wctx, 50*time.Millisecond) // the number of keys is limited
 			} else {
 				server++
 			}

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Boots a temporary Debian with systemd and no network, and runs packages.sh in it.
 #
-# Usage: boot.sh EMPTY_DIR DIST VERSION
+# Usage: boot.sh EMPTY_DIR DIST VERSION RELEASE
+#
+# RELEASE has the directories bin and source of the last release.
 set -euo pipefail
 [ -n "${UNSHARED:-}" ] || UNSHARED=1 exec unshare --mount bash "$0" "$@"
-work=$1 dist=$2 version=$3
+work=$1 dist=$2 version=$3 release=$4
 
 packages=systemd,iproute2,busybox,rpm
 image=${XDG_CACHE_HOME:-$HOME/.cache}/trivet/bookworm-$packages.tar
@@ -27,7 +29,7 @@ trap 'cat "$work/root/test.log" || true; find "$cgroup" -depth -type d -delete' 
   SYSTEMD_SECCOMP=0 exec unshare --cgroup --pid --kill-child --mount-proc sh -ec '
     umount -l /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; mount -t tmpfs none /run; exec "$@"' sh \
     timeout 20m systemd-nspawn --quiet --boot --directory "$work/root" --register=no --keep-unit --console=passive \
-    --private-network --capability=all --bind-ro "$dist:/dist" --bind-ro "$PWD:/test" \
+    --private-network --capability=all --bind-ro "$dist:/dist" --bind-ro "$release:/release" --bind-ro "$PWD:/test" \
     -- systemd.run=/test/packages.sh "systemd.setenv=VERSION=$version"
 )
 test -e "$work/root/passed"

@@ -67,7 +67,7 @@ intercept() {
   await prints api trivet list
   await prints application request
   trivet admin policy set shop --namespaces shop --allow steal,connect,env,files
-  busybox httpd -p 127.0.0.1:9090 -h /srv/laptop
+  prints :9090 ss -Htln || busybox httpd -p 127.0.0.1:9090 -h /srv/laptop
   trivet intercept api --all -p 9090:http --env-file env --mount volumes &
   client=$!
   await prints laptop request
@@ -169,7 +169,38 @@ use_rpm() {
   not leftovers
 }
 
-for step in install_deb start_services intercept observe upgrade_deb refuse_reload restart crash 'trivet demo' remove_deb use_rpm; do
+# The last release's package is this one with that release's binary, units, settings and scripts.
+upgrade_from_release() {
+  local files=/release/source/deploy/packages
+  dpkg-deb --raw-extract "$deb" old
+  cp /release/bin/trivet old/usr/bin/
+  cp $files/*.yaml old/etc/trivet/
+  cp $files/*.service old/usr/lib/systemd/system/
+  cp $files/reload-node old/usr/lib/trivet/
+  for script in postinst:postinstall prerm:preremove postrm:postremove; do cp "$files/${script#*:}" "old/DEBIAN/${script%:*}"; done
+  sed -i 's/^Version: .*/Version: 0.0.0/' old/DEBIAN/control
+  dpkg-deb -Znone --build old old.deb
+  dpkg -i old.deb
+  rm -r pki env
+  ip address del 192.0.2.1/32 dev lo
+  systemctl stop api
+  ip link del pod
+  ip netns del api-0
+  start_services
+  intercept
+  trivet module deploy exec-snoop --timeout 2m
+  await has_rows
+  upgrade_deb
+  await prints 'finish the upgrade' trivet doctor
+  systemctl restart trivet-server
+  await not prints 'finish the upgrade' trivet doctor
+  await trivet doctor
+  await prints laptop request
+  await has_rows
+  kill "$client"
+}
+
+for step in install_deb start_services intercept observe upgrade_deb refuse_reload restart crash 'trivet demo' remove_deb use_rpm upgrade_from_release; do
   echo "== $step"
   $step
 done
