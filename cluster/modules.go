@@ -147,14 +147,16 @@ func (s *Server) pushDiscarded(ctx context.Context) {
 		if slices.Contains(stored, b.GetDigest()) {
 			_, _ = s.engine.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{
 				Digest: b.GetDigest(), Size: b.GetSize(), Module: b.GetModule(), Version: b.GetVersion(),
-				Signature: b.GetSignature(), Signer: b.GetSigner(), UpstreamProblem: b.GetUpstreamProblem(), UpstreamTable: b.GetUpstreamTable(),
+				Signature: b.GetSignature(), Signer: b.GetSigner(),
+				UpstreamProblem: b.GetUpstreamProblem(), UpstreamTable: b.GetUpstreamTable(),
 			}}})
 		}
 	}
 }
 
 func (s *Server) mayBeRegistered(ctx context.Context, d modbundle.Digest) bool {
-	isDiscarded := slices.ContainsFunc(s.machine.DiscardedBundles(), func(b *commandv1.BundleRow) bool { return b.GetDigest() == d.String() })
+	hasDigest := func(b *commandv1.BundleRow) bool { return b.GetDigest() == d.String() }
+	isDiscarded := slices.ContainsFunc(s.machine.DiscardedBundles(), hasDigest)
 	if _, ok := s.machine.Root().Bundle(d.String()); ok || isDiscarded || !s.monitor.Decide().Ready {
 		return true
 	}

@@ -123,7 +123,10 @@ func TestLogsOfFirstRelease(t *testing.T) {
 				t.Errorf("log %d, entry %d: the snapshot does not open whole", n, step.Index)
 			}
 			then, now := listLasting(step.restore(t)), listLasting(m)
-			maps.DeleteFunc(now, func(key, _ string) bool { return then[key] == "" && m.aside.bundles[strings.TrimPrefix(key, "bundle ")].row != nil })
+			// Both releases evict bundles when there are too many.
+			maps.DeleteFunc(now, func(key, _ string) bool {
+				return then[key] == "" && m.aside.bundles[strings.TrimPrefix(key, "bundle ")].row != nil
+			})
 			if diff := cmp.Diff(then, now); diff != "" {
 				t.Errorf("log %d, entry %d: the state differs (-then +now):\n%s", n, step.Index, diff)
 				break

@@ -109,7 +109,8 @@ func (t *tx) repeatAssignment(key string, generation uint64) {
 func (r refusedRollout) isContinuedBy(c *commandv1.Command) bool {
 	start, assign := r.cmd.GetStartRollout(), c.GetAssignInstances()
 	ids := []string{c.GetReportPreflight().GetRollout(), c.GetAdvanceRollout().GetId(), c.GetControlRollout().GetId()}
-	return slices.Contains(ids, r.cmd.GetStampedId()) || (assign.GetModule() == start.GetModule() && assign.GetDigest() == start.GetDigest())
+	assignsBundle := assign.GetModule() == start.GetModule() && assign.GetDigest() == start.GetDigest()
+	return assignsBundle || slices.Contains(ids, r.cmd.GetStampedId())
 }
 
 // startRefused starts a rollout as of its own revision and time, to which later commands refer.

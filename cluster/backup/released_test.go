@@ -14,11 +14,14 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"trivet/cluster/backup/archive"
 	"trivet/cluster/blobs"
+	"trivet/cluster/consensus/logstore"
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
 	"trivet/internal/auth/seal"
@@ -125,5 +128,19 @@ func TestNewerDataIsRefused(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), prefix+" "+want) {
 			t.Errorf("got %v, want %s %s", err, prefix, want)
 		}
+	}
+}
+
+func TestNewerRaftSnapshotIsRefused(t *testing.T) {
+	dir := unpackDataDir(t, released.Last())
+	snaps := must(logstore.OpenSnapshots(filepath.Join(dir, "raft"), 2, nil))
+	sink := must(snaps.Create(raft.SnapshotVersionMax, 1000, 1000, raft.Configuration{}, 0, nil))
+	header := &commandv1.SnapshotHeader{Format: 1, Schema: fsm.SchemaVersion, CommandVersion: 700}
+	must(protodelim.MarshalTo(sink, &commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Header{Header: header}}))
+	if err := errors.Join(sink.Close(), snaps.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if err := replica.Recover(dir, onlySelf); err == nil || !strings.Contains(err.Error(), "it has command version 700, and this build") {
+		t.Errorf("Recover() = %v, want a refusal with both versions", err)
 	}
 }

@@ -55,12 +55,11 @@ func openOffline(dataDir string) (*offline, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.snaps, err = logstore.OpenSnapshots(dir, snapshotsKept, nil)
+	o.snaps, err = openSnapshots(dir, nil)
 	if err != nil {
 		return nil, errors.Join(err, o.store.Close())
 	}
 	state, err := raft.HasExistingState(o.store, o.store, o.snaps)
-	err = cmp.Or(err, checkLatestSnapshot(o.snaps))
 	if err == nil && !state {
 		err = fmt.Errorf("%w: %s", ErrNoState, dataDir)
 	}

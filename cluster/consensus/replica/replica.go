@@ -120,12 +120,9 @@ func Open(cfg Config) (*Replica, error) {
 
 func start(cfg Config, self identity, dir string, store *logstore.Store) (*Replica, error) {
 	id := raft.ServerID(self.id)
-	snaps, err := logstore.OpenSnapshots(dir, snapshotsKept, newHCLog(cfg.Logger.With("component", "snapshot")))
+	snaps, err := openSnapshots(dir, newHCLog(cfg.Logger.With("component", "snapshot")))
 	if err != nil {
 		return nil, err
-	}
-	if err := checkLatestSnapshot(snaps); err != nil {
-		return nil, fmt.Errorf("open %s: %w", dir, err)
 	}
 	if stored, err := snaps.List(); err == nil && len(stored) == 0 {
 		if err := undoPartialBootstrap(cfg.DataDir, &self, store); err != nil {

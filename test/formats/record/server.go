@@ -66,7 +66,8 @@ func useServer(ctx context.Context, env *devenv.Env, dir string) error {
 		if bundleErr != nil {
 			return bundleErr
 		}
-		bundle.Source = []byte(strings.NewReplacer("exec-snoop", "kept", "1.0.0", fmt.Sprint("1.0.", version)).Replace(string(bundle.Source)))
+		rename := strings.NewReplacer("exec-snoop", "kept", "1.0.0", fmt.Sprint("1.0.", version))
+		bundle.Source = []byte(rename.Replace(string(bundle.Source)))
 		packed, packErr := bundle.Pack()
 		err = errors.Join(err, packErr, os.WriteFile(env.Path("kept.trivet"), packed, 0o600))
 		run("module deploy --bake 0", env.Path("kept.trivet"))
