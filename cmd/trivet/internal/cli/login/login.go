@@ -17,7 +17,9 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/enroll"
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/format"
 	"trivet/internal/output/render"
 	"trivet/internal/rpc/dialer"
 )
@@ -158,12 +160,14 @@ func loginServers(a *cli.App, file *client.File) ([]string, error) {
 }
 
 // removeUnusedCredentials deletes dir if login created it and no context refers to
-// it. Failure is harmless.
+// it. Those of a newer build stay. Failure is harmless.
 func removeUnusedCredentials(file *client.File, dir string) {
 	if dir == "" || filepath.Dir(dir) != filepath.Join(filepath.Dir(file.Path()), credentialsDir) {
 		return
 	}
-	if !slices.ContainsFunc(file.Contexts, func(c client.Context) bool { return c.Credentials == dir }) {
+	_, err := pki.OpenSource(dir)
+	isUsed := slices.ContainsFunc(file.Contexts, func(c client.Context) bool { return c.Credentials == dir })
+	if !isUsed && !errors.Is(err, format.ErrNewer) {
 		_ = os.RemoveAll(dir)
 	}
 }

@@ -1,11 +1,15 @@
 package login
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
 	"trivet/client"
+	"trivet/internal/format"
 	"trivet/test/kit/fakemanager"
 )
 
@@ -26,6 +30,23 @@ func TestChooseServers(t *testing.T) {
 		c := client.Context{Name: "test", Servers: []string{tc.given}, Credentials: m.ClientDir}
 		if got := chooseServers(t.Context(), c, tc.advertised, time.Minute); !slices.Equal(got, tc.want) {
 			t.Errorf("chooseServers(%s, %v) = %v, want %v", tc.given, tc.advertised, got, tc.want)
+		}
+	}
+}
+
+func TestCredentialsOfNewerBuildStay(t *testing.T) {
+	for version, stays := range map[string]bool{"1": false, "2": true} {
+		home := t.TempDir()
+		path, dir := filepath.Join(home, "config.yaml"), filepath.Join(home, credentialsDir, "old")
+		writeErr := os.WriteFile(path, []byte("contexts: []\n"), 0o600)
+		file, err := client.LoadFile(path)
+		err = errors.Join(writeErr, err, os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, format.FileName), []byte(version), 0o600))
+		if err != nil {
+			t.Fatal(err)
+		}
+		removeUnusedCredentials(file, dir)
+		if _, err := os.Stat(dir); (err == nil) != stays {
+			t.Errorf("version %s: Stat() = %v", version, err)
 		}
 	}
 }
