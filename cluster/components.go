@@ -160,7 +160,8 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.backup = &backup.Service{
 		Server: s.local.Identity, Version: cfg.Version, DataDir: cfg.DataDir,
 		Machine: s.machine, Raft: s.replica, Reader: s.engine, Router: s.dir, OnRestore: s.leader.Restart, Logger: s.log,
-		VerifyKeys: func(saved *fsm.Root) error { return s.sealer.VerifySnapshot(saved, cfg.Source.Credentials().RootPEM()) },
+		RequireVersion: s.engine.RequireVersion,
+		VerifyKeys:     func(saved *fsm.Root) error { return s.sealer.VerifySnapshot(saved, cfg.Source.Credentials().RootPEM()) },
 	}
 	s.wireChecks()
 
@@ -238,6 +239,8 @@ func (s *Server) watchMembers(ctx context.Context) {
 func (s *Server) checkLog() health.Check {
 	c := health.Check{Name: serverhealth.LogCheck, Level: health.Critical}
 	switch halt, bug := s.replica.Halted(), s.replica.SnapshotPanic(); {
+	case halt.NeedsUpgrade():
+		c.Message, c.Hint = halt.Error(), "install the newer version again: once all servers have run it, none can go back"
 	case halt != nil:
 		c.Message, c.Hint = halt.Error(), fmt.Sprintf("%.200s; %s", halt.Cause, serverhealth.RepairLog)
 	case bug != nil:

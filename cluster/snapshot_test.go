@@ -168,6 +168,19 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 	wait.Until(t, "old server rows are pruned", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
 }
 
+func TestRestoreWaitsForUpgrade(t *testing.T) {
+	f := newFixture(t, 3)
+	wait.Until(t, "the latest command version is in use", func() bool {
+		_, err := operators(f.Cluster)[0].PutConfig(f.ctx, &operatorv1.PutConfigRequest{Key: "k"})
+		return err == nil && f.Leader().Server.Root().CommandVersion() == fsm.CommandVersion
+	})
+	archived, follower := saveSnapshot(t, f.Leader()), f.Followers()[0].Server
+	must(t, follower.AnnounceCommandVersion(f.ctx, 1))
+	if _, err := follower.Backup().Restore(f.ctx, "op", bytes.NewReader(archived), false); !errtest.Is(err, "FAILED_PRECONDITION: supports only version 1") {
+		t.Errorf("Restore() = %v, want a refusal that names the server", err)
+	}
+}
+
 func TestDamagedSnapshotChangesNothing(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	ctx := testContext(t)

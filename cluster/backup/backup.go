@@ -63,6 +63,8 @@ type Service struct {
 	Router  Router
 	// VerifyKeys returns an error if this server cannot use the keys in a snapshot.
 	VerifyKeys func(saved *fsm.Root) error
+	// RequireVersion is like [engine.Engine.RequireVersion].
+	RequireVersion func(ctx context.Context, need uint32) error
 	// OnRestore is called on the leader after its state has been replaced.
 	OnRestore func()
 	Logger    *slog.Logger
@@ -191,6 +193,11 @@ const maxInstalls = 3
 // so it starts over if it has overwritten a revocation.
 func (s *Service) install(ctx context.Context, caller string, a *archive.Archive, newKeys bool) (*peerv1.RestoreResponse, error) {
 	snap := a.Snapshot
+	// A server that cannot load the state would be lost to the cluster.
+	if err := s.RequireVersion(ctx, snap.Root().CommandVersion()); err != nil {
+		return nil, errs.Errorf(codes.FailedPrecondition, "cannot restore the snapshot of trivet %s: %s", a.Meta.Version, errs.From(err).Message).
+			WithHint("nothing was changed; upgrade all servers first")
+	}
 	for range maxInstalls {
 		current := s.Machine.Root()
 		s.Logger.Warn("restoring snapshot", "caller", caller, "from_revision", current.Revision(), "snapshot_revision", a.Meta.Revision)

@@ -3,6 +3,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -58,8 +59,9 @@ func (e *Engine) commonVersion(local uint32) (version uint32, server string) {
 		lower(firstVersion, "(local, starting)")
 	}
 	for id, reported := range members {
-		if _, ok := root.Server(id); !ok {
-			lower(reported, id)
+		// After a step back or a restore, a row may promise more than its server reports.
+		if row, ok := root.Server(id); !ok || reported != 0 {
+			lower(reported, cmp.Or(row.GetName(), id))
 		}
 	}
 	return version, server
@@ -96,6 +98,17 @@ func (e *Engine) awaitVersions(ctx context.Context, cmds ...*commandv1.Command) 
 		v, _ := fsm.MinVersion(c)
 		need = max(need, v)
 	}
+	e.awaitAnnouncements(ctx, need)
+}
+
+// RequireVersion returns an error unless all servers support a command version.
+func (e *Engine) RequireVersion(ctx context.Context, need uint32) error {
+	e.awaitAnnouncements(ctx, need)
+	_, err := e.selectVersion(need, fsm.CommandVersion)
+	return err
+}
+
+func (e *Engine) awaitAnnouncements(ctx context.Context, need uint32) {
 	if need <= firstVersion || e.announced() {
 		return
 	}

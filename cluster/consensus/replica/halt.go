@@ -48,7 +48,7 @@ func newHalt(index uint64, entry *commandv1.Entry, cause error) *Halt {
 // Error names the entry. Any user may see it, so it omits the identities and the cause.
 func (h *Halt) Error() string {
 	switch {
-	case h.needsUpgrade():
+	case h.NeedsUpgrade():
 		return "cannot apply the log: " + h.Cause.Error()
 	case h.Index == 0:
 		return "cannot load a snapshot of the state"
@@ -58,8 +58,8 @@ func (h *Halt) Error() string {
 	return fmt.Sprintf("cannot apply log entry %d (%s)", h.Index, strings.Join(h.Operations, ", "))
 }
 
-// needsUpgrade reports whether the entry is sound, but comes from a newer version. h may be nil.
-func (h *Halt) needsUpgrade() bool {
+// NeedsUpgrade reports whether the entry is sound, but comes from a newer version. h may be nil.
+func (h *Halt) NeedsUpgrade() bool {
 	return h != nil && errors.As(h.Cause, new(*fsm.UnknownCommandError))
 }
 

@@ -160,7 +160,7 @@ func (r *recovery) Apply(l *raft.Log) any {
 	before := r.machine.Snapshot()
 	r.adapter.Apply(l)
 	h := r.halt.Load()
-	if h == nil || h.Index != l.Index || h.needsUpgrade() {
+	if h == nil || h.Index != l.Index || h.NeedsUpgrade() {
 		return nil
 	}
 	// The entry may have made some of its changes to the machine's working copy.
