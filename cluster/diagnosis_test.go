@@ -32,7 +32,7 @@ func TestNodeHealthReportsAreBounded(t *testing.T) {
 	resp, err := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleViewer, "vera")).Diagnose(f.ctx, new(operatorv1.DiagnoseRequest))
 	must(t, err)
 	got := slices.DeleteFunc(resp.GetFindings(), func(x *operatorv1.Finding) bool { return !strings.Contains(x.GetMessage(), "€") })
-	if len(got) != 8 || got[0].GetCheck() != "process" || got[0].GetLevel() != "warning" || len(got[0].GetMessage()) > 403 {
+	if len(got) != 8 || got[0].GetCheck() != "process" || got[0].GetLevel() != "critical" || len(got[0].GetMessage()) > 403 {
 		t.Errorf("findings = %.500v, want 8 truncated process findings", got)
 	}
 }
