@@ -195,7 +195,8 @@ func (s *Service) install(ctx context.Context, caller string, a *archive.Archive
 	snap := a.Snapshot
 	// A server that cannot load the state would be lost to the cluster.
 	if err := s.RequireVersion(ctx, snap.Root().CommandVersion()); err != nil {
-		return nil, errs.Errorf(codes.FailedPrecondition, "cannot restore the snapshot of trivet %s: %s", a.Meta.Version, errs.From(err).Message).
+		cause := errs.From(err).Message
+		return nil, errs.Errorf(codes.FailedPrecondition, "cannot restore the snapshot of trivet %s: %s", a.Meta.Version, cause).
 			WithHint("nothing was changed; upgrade all servers first")
 	}
 	for range maxInstalls {
