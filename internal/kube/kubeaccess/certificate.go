@@ -120,7 +120,7 @@ func (c *Cluster) obtainOnce(ctx context.Context, roles []pki.Role, revoked *pki
 	// A cached certificate is safe to use only for the same cluster, user and role.
 	var key any
 	if role != "" {
-		key = []any{c.Server, in, user, role}
+		key = []any{c.Server, in, kubeapi.NewUser(user), role}
 	}
 	var cert certificate
 	if c.cache.get(key, &cert) {

@@ -29,7 +29,7 @@ import (
 )
 
 // fakeAPI is an API server with a signer, for the states that take long to produce on a
-// real one. A token has the form USER.GROUP.SERIAL.
+// real one. A token has the form USER.GROUP+GROUP.SERIAL.
 type fakeAPI struct {
 	t         *testing.T
 	url, home string
@@ -88,7 +88,8 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	token := strings.Split(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), ".")
 	switch name := path.Base(r.URL.Path); {
 	case name == "selfsubjectreviews":
-		fmt.Fprintf(w, `{"status": {"userInfo": {"username": %q, "groups": [%q], "extra": {%q: [%q]}}}}`, token[0], token[1], credentialID, token[2])
+		groups, _ := json.Marshal(strings.Split(token[1], "+"))
+		fmt.Fprintf(w, `{"status": {"userInfo": {"username": %q, "groups": %s, "extra": {%q: [%q]}}}}`, token[0], groups, credentialID, token[2])
 	case name == kube.LoginClusterRole && f.forbidden > 0:
 		f.forbidden--
 		w.WriteHeader(http.StatusForbidden)
@@ -148,6 +149,8 @@ func TestCertificateCache(t *testing.T) {
 	}{
 		{"new token", func() { f.setToken("alice.dev.2") }, true},
 		{"other group", func() { f.setToken("alice.ops.2") }, false},
+		{"second group", func() { f.setToken("alice.ops+dev.2") }, false},
+		{"groups in another order", func() { f.setToken("alice.dev+ops.2") }, true},
 		{"other user", func() { f.setToken("bob.ops.2") }, false},
 		{"reinstalled", func() { f.install("trivet") }, false},
 		{"moved", func() { f.install("tools") }, false},

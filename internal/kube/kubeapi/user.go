@@ -2,6 +2,7 @@ package kubeapi
 
 import (
 	"encoding/json"
+	"maps"
 	"slices"
 
 	authenticationv1 "k8s.io/api/authentication/v1"
@@ -11,8 +12,13 @@ import (
 // JSON. It is a string so that it can be compared, stored and put in a certificate.
 type User string
 
-// NewUser encodes info.
+// NewUser encodes info. Groups and the values of an attribute are sets, which some gateways
+// list in another order at each request, so equal sets give equal users.
 func NewUser(info authenticationv1.UserInfo) User {
+	info.Groups, info.Extra = sortedSet(info.Groups), maps.Clone(info.Extra)
+	for key, values := range info.Extra {
+		info.Extra[key] = sortedSet(values)
+	}
 	data, _ := json.Marshal(info) // cannot fail: info contains only strings
 	return User(data)
 }
@@ -30,5 +36,8 @@ func SameGroups(a, b User) bool {
 	}
 	x, errX := a.Info()
 	y, errY := b.Info()
-	return errX == nil && errY == nil && x.UID == y.UID && slices.Equal(x.Groups, y.Groups)
+	// An earlier release did not sort the groups in its certificates and rows.
+	return errX == nil && errY == nil && x.UID == y.UID && slices.Equal(sortedSet(x.Groups), sortedSet(y.Groups))
 }
+
+func sortedSet(values []string) []string { return slices.Compact(slices.Sorted(slices.Values(values))) }
