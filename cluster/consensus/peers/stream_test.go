@@ -3,7 +3,8 @@
 package peers_test
 
 import (
-	"crypto/tls"
+	"errors"
+	"io"
 	"net"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 
 	"trivet/cluster/consensus/peers"
 	"trivet/internal/auth/pki"
+	"trivet/test/kit/wait"
 )
 
 // A stalled handshake must not block Raft for its own, much longer, timeout.
@@ -29,26 +31,65 @@ func TestStreamLayerDialTimeout(t *testing.T) {
 	}
 }
 
-func TestStreamLayerUserTimeout(t *testing.T) {
+// A follower that waits for its disk closes its window, for longer than the timeout. It must
+// still get the whole snapshot, and the next request must again detect a partition.
+func TestStreamLayerOutlastsSlowReader(t *testing.T) {
+	const timeout, snapshotBytes = 500 * time.Millisecond, 16 << 20
 	fx := newFixture(t)
 	s := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
 	conf := pki.ClientConfig(fx.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly})
-	c, err := peers.NewStreamLayer(s.raft, conf, 3*time.Second).Dial(raft.ServerAddress(s.address), testTimeout)
+	var leader net.Conn
+	wait.For(t, testTimeout, "a handshake within the timeout", func() (err error) {
+		leader, err = peers.NewStreamLayer(s.raft, conf, timeout).Dial(raft.ServerAddress(s.address), testTimeout)
+		return err
+	})
+	defer leader.Close()
+	follower, err := s.raft.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
-	raw, err := c.(*tls.Conn).NetConn().(*net.TCPConn).SyscallConn()
+	defer follower.Close()
+	checkUserTimeout := func() {
+		t.Helper()
+		if got := getSocketOption(t, leader, unix.TCP_USER_TIMEOUT, unix.GetsockoptInt); got != int(timeout.Milliseconds()) {
+			t.Errorf("TCP_USER_TIMEOUT = %d ms, want %s", got, timeout)
+		}
+	}
+	checkUserTimeout()
+
+	answered := make(chan error, 1)
+	go func() {
+		_, err := leader.Write(make([]byte, snapshotBytes))
+		if err == nil {
+			_, err = leader.Read(make([]byte, 1))
+		}
+		answered <- err
+	}()
+	// The kernel probes a closed window after 0.2 s, and then doubles the interval.
+	wait.Until(t, "the window was probed for longer than the timeout", func() bool {
+		return len(answered) > 0 || getSocketOption(t, leader, unix.TCP_INFO, unix.GetsockoptTCPInfo).Backoff >= 4
+	})
+	if len(answered) > 0 {
+		t.Fatalf("the request ended before the follower read it: %v", <-answered)
+	}
+	_, readErr := io.CopyN(io.Discard, follower, snapshotBytes)
+	_, writeErr := follower.Write([]byte{1})
+	if err := errors.Join(readErr, writeErr, <-answered); err != nil {
+		t.Fatal(err)
+	}
+	checkUserTimeout()
+}
+
+func getSocketOption[T any](t *testing.T, c net.Conn, option int, get func(fd, level, option int) (T, error)) (value T) {
+	t.Helper()
+	raw, err := c.(interface{ NetConn() net.Conn }).NetConn().(*net.TCPConn).SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	var got int
 	var sockErr error
-	err = raw.Control(func(fd uintptr) { got, sockErr = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT) })
+	err = raw.Control(func(fd uintptr) { value, sockErr = get(int(fd), unix.IPPROTO_TCP, option) })
 	if err != nil || sockErr != nil {
 		t.Fatal(err, sockErr)
 	}
-	if got != 3000 {
-		t.Errorf("TCP_USER_TIMEOUT = %d ms, want 3000", got)
-	}
+	return value
 }
