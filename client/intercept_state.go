@@ -33,7 +33,7 @@ func (s *Session) listIntercepts(want func(stage) bool) []*Intercept {
 func (s *Session) applyState(state *sessionv1.SessionState, claimed []*Intercept) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.latest = state
+	s.latest, s.detachedAt = state, time.Time{}
 	for name, it := range s.intercepts {
 		info := findIntercept(state, name)
 		switch {

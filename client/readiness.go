@@ -28,6 +28,8 @@ const (
 	readinessInterval, outageInterval = time.Second, 250 * time.Millisecond
 )
 
+const waitingForQuorum = "its lease has ended without a quorum of the servers; the application gets its requests until they are back"
+
 var errStillConnecting = errors.New("no response yet")
 
 // nodeStatus summarizes the carriers of a session.
@@ -130,14 +132,14 @@ func (s *Session) updateReadiness(nodes nodeStatus) (away bool) {
 		switch {
 		case !redirects(it.info):
 			// updateLocked has reported that.
+		case s.detachedForLocked() > s.pool.servers.AccessLease():
+			// The nodes have ended the intercept, and no server can say so.
+			it.deactivateLocked(waitingForQuorum)
 		case nodes.connecting != nil:
 			// Nothing changes until every node is connected or has been reported.
 		case nodes.ready == 0:
 			away = nodes.err != nil // otherwise the nodes are not known yet
-			if it.stage == stageActive {
-				it.setStageLocked(stageInactive)
-				it.emit(Event{Kind: EventWaiting, Message: waitingForTunnel})
-			}
+			it.deactivateLocked(waitingForTunnel)
 		case it.stage == stageInactive && settled:
 			it.served = true
 			it.setStageLocked(stageActive)
@@ -145,6 +147,14 @@ func (s *Session) updateReadiness(nodes nodeStatus) (away bool) {
 		}
 	}
 	return away
+}
+
+// deactivateLocked makes an active intercept wait, for the reason in message.
+func (it *Intercept) deactivateLocked(message string) {
+	if it.stage == stageActive {
+		it.setStageLocked(stageInactive)
+		it.emit(Event{Kind: EventWaiting, Message: message})
+	}
 }
 
 // A podTracker remembers the pods of an intercept that do not redirect traffic.

@@ -20,6 +20,8 @@ const (
 	// recreateGrace is how long to wait for nodes to report a workload again after the
 	// manager has lost its state.
 	recreateGrace = 30 * time.Second
+	// electionGrace is how long the servers may lack a leader before the user is told.
+	electionGrace = 10 * time.Second
 	// recreateInterval is the time between attempts to recreate an intercept.
 	recreateInterval = time.Second
 )
@@ -33,7 +35,7 @@ type watch struct {
 
 // run keeps the session attached to a server until ctx is done.
 func (s *Session) run(ctx context.Context) {
-	var lossReported, outageReported, limitReported bool
+	var lossReported, outageReported, limitReported, quorumReported bool
 	serve := func(ctx context.Context, conn *serverpool.Conn) error {
 		outageReported = false
 		w, err := s.attach(ctx, conn)
@@ -46,7 +48,7 @@ func (s *Session) run(ctx context.Context) {
 		if err != nil {
 			return err
 		}
-		lossReported, limitReported = false, false
+		lossReported, limitReported, quorumReported = false, false, false
 		s.emit(Event{Kind: EventConnected, Server: conn.Server, Address: conn.Address})
 		return s.follow(ctx, w)
 	}
@@ -66,8 +68,31 @@ func (s *Session) run(ctx context.Context) {
 			s.emit(Event{Kind: EventReconnecting, Server: conn.Server, Address: conn.Address, Message: e.Message, Err: e})
 		}
 		lossReported = true
+		quorumReported = quorumReported || s.reportLostQuorum(e)
 	}
 	s.pool.servers.RunStreamNotify(ctx, "session", serve, report)
+}
+
+// reportLostQuorum warns if err shows more than an election, and reports whether it did.
+func (s *Session) reportLostQuorum(err *errs.Error) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err.Reason != "NO_LEADER" || s.detachedForLocked() < electionGrace {
+		return false
+	}
+	lease := s.pool.servers.AccessLease()
+	e := errs.New(err.Code, err.Reason, "the servers have no quorum; if that lasts for %s, this session loses its access", lease).
+		WithHint("an operator must bring back a majority of the servers; their `trivet doctor` says how")
+	s.emit(Event{Kind: EventWarning, Message: e.Message, Hint: e.Hint, Err: e})
+	return true
+}
+
+// detachedForLocked returns for how long the session has been without its stream, or 0.
+func (s *Session) detachedForLocked() time.Duration {
+	if s.detachedAt.IsZero() {
+		return 0
+	}
+	return time.Since(s.detachedAt)
 }
 
 func (s *Session) failAll(err error) {
@@ -161,6 +186,7 @@ func (s *Session) follow(ctx context.Context, w watch) error {
 		if err != nil {
 			s.mu.Lock()
 			s.latest = nil // the next stream may have lower revisions
+			s.detachedAt = time.Now()
 			s.mu.Unlock()
 			return err
 		}

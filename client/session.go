@@ -83,6 +83,7 @@ type Session struct {
 	mu         sync.Mutex
 	id         string                  // guarded by mu
 	latest     *sessionv1.SessionState // guarded by mu; nil without a stream
+	detachedAt time.Time               // guarded by mu; when the stream ended, or zero while there is one
 	intercepts map[string]*Intercept   // guarded by mu; by name
 	closed     bool                    // guarded by mu
 }

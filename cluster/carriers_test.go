@@ -15,6 +15,8 @@ import (
 	"trivet/proto/telepresence/manager"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 	sessionv1 "trivet/proto/trivet/session/v1"
 	"trivet/proto/trivet/session/v1/sessionsvc"
 	"trivet/test/kit/clustertest"
@@ -131,8 +133,8 @@ func TestRelayTicketsRequireSessionOwner(t *testing.T) {
 	}
 }
 
-// A server without a leader must not issue tickets from stale state.
-func TestRelayTicketsRequireLeader(t *testing.T) {
+// Running sessions need new tickets while the quorum is lost.
+func TestRelayTicketsNeedNoLeader(t *testing.T) {
 	f := newFixture(t, 3)
 	left := f.Followers()[0]
 	for _, m := range f.Servers {
@@ -140,8 +142,13 @@ func TestRelayTicketsRequireLeader(t *testing.T) {
 			f.Stop(m)
 		}
 	}
-	wait.Until(t, left.Name+" reports the problem", func() bool {
-		_, err := f.tickets(left, pki.RoleNode, "node-1", "")
-		return errs.Code(err) == codes.Unavailable && errs.Reason(err) == "NO_LEADER" && errs.From(err).Hint != ""
+	operator := operatorsvc.NewOperatorClient(f.Conn(left, pki.RoleOperator, "olga"))
+	wait.Until(t, left.Name+" issues tickets without a leader", func() bool {
+		status, err := operator.Status(t.Context(), new(operatorv1.StatusRequest))
+		if err != nil || status.GetLeader() != "" {
+			return false
+		}
+		_, err = f.tickets(left, pki.RoleNode, "node-1", "")
+		return err == nil
 	})
 }

@@ -14,10 +14,12 @@ import (
 	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/kubernetes/inventory"
 	"trivet/cluster/kubernetes/rollout"
+	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// nodeDaemonSet is the name of the chart's DaemonSet.
-const nodeDaemonSet = "trivet-node"
+// The names of the chart's workloads.
+const nodeDaemonSet, serverStatefulSet = "trivet-node", "traffic-manager"
 
 // wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
 func (s *Server) wireCatalog(svc *services) error {
@@ -26,7 +28,9 @@ func (s *Server) wireCatalog(svc *services) error {
 	})
 	if s.cfg.Kubernetes == nil {
 		reported := catalog.NewReported(s.engine)
-		s.catalog, s.tasks = reported, append(s.tasks, reported.Run)
+		s.catalog, s.tasks = reported, append(s.tasks, reported.Run, func(ctx context.Context) {
+			reported.WatchNodes(ctx, s.isNodeConnected, func() bool { return s.monitor.Decide().RenewLeases })
+		})
 		return nil
 	}
 	resolvConf, err := os.ReadFile("/etc/resolv.conf")
@@ -55,6 +59,8 @@ func (s *Server) wireCatalog(svc *services) error {
 		rollout.Run(ctx, s.cfg.Kubernetes.Client, svc.feeds, s.cfg.Kubernetes.Namespace, s.replica.IsLeader, log)
 	})
 	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
+	servers := &commandv1.WorkloadRow{Kind: catalog.StatefulSet, Namespace: s.cfg.Kubernetes.Namespace, Name: serverStatefulSet}
+	svc.placement.ListServerPods = func() []*operatorv1.Pod { return inv.DescribePods(servers) }
 	return nil
 }
 

@@ -6,7 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"trivet/cluster"
+	"trivet/cluster/consensus/engine"
 	"trivet/internal/auth/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -37,7 +40,14 @@ func TestRestartGivesNoLease(t *testing.T) {
 	if err := status(pki.RoleViewer, "victor"); !errtest.Is(err, "NO_LEADER: unable to confirm your access") {
 		t.Errorf("Status() as a viewer = %v, want a refusal", err)
 	}
-	must(t, status(pki.RoleOperator, "olga"))
+	operator = operatorsvc.NewOperatorClient(c.Conn(alone, pki.RoleOperator, "olga"))
+	if resp, err := operator.Status(t.Context(), new(operatorv1.StatusRequest)); !resp.GetStateUnknown() {
+		t.Errorf("Status() as an operator = %v, %v; want an unknown state", resp, err)
+	}
+	stale := metadata.AppendToOutgoingContext(t.Context(), engine.MetaConsistency, "stale")
+	if resp, err := operator.ListNodes(stale, new(operatorv1.ListNodesRequest)); !errtest.Is(err, "NO_LEADER: state is not known") {
+		t.Errorf("ListNodes() from the local state = %v, %v; want a refusal", resp, err)
+	}
 
 	c.Restart(others[0])
 	wait.For(t, clustertest.Timeout, "a leader brings a lease", func() error { return status(pki.RoleViewer, "victor") })

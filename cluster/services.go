@@ -119,7 +119,7 @@ func (s *Server) wireServices() (err error) {
 		Admit: s.ports.AdmitRelay, Logger: s.log.With("component", "relay"),
 	})
 	svc.diagnosis = doctor.New(doctor.Config{
-		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
+		Raft: s.replica, Root: s.machine.Root, KnowsState: s.engine.KnowsState, Health: s.health, Source: cfg.Source,
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
 		NonMembers: s.dir.ListNonMembers, Catalog: s.catalog, Kubernetes: svc.placement,
 	})
@@ -200,7 +200,8 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Catalog: s.catalog, Access: svc.access, Network: svc.manager.Network,
 		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, Self: s.ID(), OpenOffer: s.relay.OpenOffer,
 		HasLeader:     func() bool { return s.monitor.Decide().RenewLeases },
-		RecheckClient: svc.manager.RecheckClient, Stopping: s.stopping,
+		UseLastState:  func() bool { return s.monitor.Decide().UseLastState },
+		RecheckClient: svc.manager.RecheckClient, NodeConnected: s.isNodeConnected, Stopping: s.stopping,
 	})
 	clients := sessionapi.New(sessionapi.Config{
 		Core: s.engine, Sessions: svc.sessions, Registry: s.registry, Tickets: carriers.SessionTickets,

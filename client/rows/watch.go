@@ -187,9 +187,10 @@ func (w *watch) openStreams(ctx context.Context, first bool) error {
 	}
 	var due []*operatorv1.Node
 	for _, n := range nodes {
-		if n.GetConnected() && w.claimNode(n.GetName(), first) {
+		mayAnswer := n.GetConnected() || n.GetConnectionUnknown()
+		if mayAnswer && w.claimNode(n.GetName(), first) {
 			due = append(due, n)
-		} else if !n.GetConnected() {
+		} else if !mayAnswer {
 			w.reportDown(ctx, n.GetName(), errDisconnected)
 		}
 	}

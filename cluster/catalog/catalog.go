@@ -3,6 +3,7 @@
 package catalog
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/slicesx"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -179,10 +181,37 @@ func DescribePod(p *commandv1.Pod) *operatorv1.Pod {
 	return pod
 }
 
-// Addresses returns the addresses of a workload's running pods.
-func Addresses(c Catalog, namespace, name string) (ips []netip.Addr) {
+// IsReady reports whether a pod is ready.
+func IsReady(pod *commandv1.Pod) bool {
+	return pod.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED
+}
+
+// SortPods returns a copy of pods in which those of connected nodes come first, and among them the ready ones.
+func SortPods(pods []*commandv1.Pod, isConnected func(node string) bool) []*commandv1.Pod {
+	var connected, others []*commandv1.Pod
+	byPhase := func(a, b *commandv1.Pod) int { return cmp.Compare(a.GetPhase(), b.GetPhase()) }
+	for _, pod := range slices.SortedStableFunc(slices.Values(pods), byPhase) {
+		if isConnected(pod.GetNode()) {
+			connected = append(connected, pod)
+		} else {
+			others = append(others, pod)
+		}
+	}
+	return append(connected, others...)
+}
+
+// Addresses returns the addresses of a workload's ready pods or, if it has none, of its running pods.
+// An order would not do, because resolvers sort addresses.
+func Addresses(c Catalog, namespace, name string) []netip.Addr {
 	row, _ := c.Get(namespace, name)
-	for _, pod := range row.GetPods() {
+	if ips := listAddresses(slicesx.Filter(row.GetPods(), IsReady)); len(ips) > 0 {
+		return ips
+	}
+	return listAddresses(row.GetPods())
+}
+
+func listAddresses(pods []*commandv1.Pod) (ips []netip.Addr) {
+	for _, pod := range pods {
 		if ip, err := netip.ParseAddr(pod.GetIp()); err == nil && fsm.ExpectsAgent(pod) {
 			ips = append(ips, ip.Unmap())
 		}
@@ -209,7 +238,7 @@ func StartCommand(w *commandv1.WorkloadRow) string {
 // Replicas returns the number of ready pods that a workload has and should have.
 func Replicas(w *commandv1.WorkloadRow) (ready, desired int32) {
 	for _, pod := range w.GetPods() {
-		if pod.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED {
+		if IsReady(pod) {
 			ready++
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
@@ -26,6 +27,7 @@ type Reported struct {
 	Hub
 	state   State
 	history History
+	lost    atomic.Pointer[map[string]bool] // the nodes whose reports no longer count; see WatchNodes
 
 	mu   sync.RWMutex
 	byIP map[netip.Addr][]Placement // guarded by mu; the pods with a network of their own
@@ -94,7 +96,7 @@ func (r *Reported) Find(namespace, text string) (Target, error) {
 		isNamed := func(p *commandv1.Pod) bool { return p.GetName() == ref.Name }
 		for row := range r.state.Root().Workloads {
 			if row.GetNamespace() == namespace && slices.ContainsFunc(row.GetPods(), isNamed) {
-				return Target{Workload: row, Pod: ref.Name}, nil
+				return Target{Workload: r.markLostPods(row), Pod: ref.Name}, nil
 			}
 		}
 	case ref.Kind == Service:
@@ -118,9 +120,10 @@ func (r *Reported) Select(includes func(namespace string) bool) (keys []Key) {
 	return keys
 }
 
-// Get implements [Catalog].
+// Get implements [Catalog]. The pods of lost nodes are not ready.
 func (r *Reported) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
-	return r.state.Root().Workload(namespace, name)
+	row, ok := r.state.Root().Workload(namespace, name)
+	return r.markLostPods(row), ok
 }
 
 // PodsOn implements [Catalog].

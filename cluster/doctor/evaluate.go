@@ -55,6 +55,8 @@ type facts struct {
 	nonMembers []*server // see Config.NonMembers
 	connected  func(node string) bool
 	rootPEM    []byte
+	// stateUnknown is set if root may lack anything, even all.
+	stateUnknown bool
 	// settled is a revision that every server has had time to apply.
 	settled uint64
 	// caller is the SPIFFE URI of who asks. It is empty in the periodic diagnosis.
@@ -67,15 +69,22 @@ type facts struct {
 	namespace    string
 	bareNodes    []bareNode
 	leftOutNodes []string
+	serverPods   []*operatorv1.Pod
 }
 
 func (f *facts) evaluate(client *Client) findings {
 	var out findings
-	f.checkQuorum(&out)
+	hasQuorum := f.checkQuorum(&out)
+	f.checkScheduling(&out, hasQuorum)
 	f.checkLeaders(&out)
 	f.checkConnections(&out)
-	f.checkServers(&out, client)
+	f.checkServers(&out, client, hasQuorum)
 	f.addKubernetesHints(out)
+	if f.stateUnknown {
+		out.aboutCluster().add("state", unknown, "repair the servers first",
+			"nodes, intercepts, modules and certificates are not known: %s has had no leader since it started", f.local.GetServer().GetName())
+		return out
+	}
 	f.checkNodes(&out, client)
 	f.checkAnyNodeWorks(&out)
 	f.checkCoverage(&out, client)

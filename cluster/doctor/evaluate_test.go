@@ -375,3 +375,44 @@ func TestMissingNodeMayHaveBeenRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestAdviceWithoutQuorum(t *testing.T) {
+	wipe := func(f *fixture, i int) {
+		f.servers[i].health, f.servers[i].err = &peerv1.HealthResponse{Server: &peerv1.ServerInfo{Id: fmt.Sprint("new", i)}}, nil
+	}
+	for _, tt := range []struct {
+		name          string
+		change        func(*fixture)
+		want, notWant []string
+	}{
+		{"down", func(*fixture) {}, []string{"start or reconnect a majority"}, []string{"recover", "server add"}},
+		{"one wiped", func(f *fixture) { wipe(f, 1) }, []string{"start or reconnect a majority"}, []string{"recover", "server add"}},
+		{"two wiped", func(f *fixture) { wipe(f, 1); wipe(f, 2) }, []string{"admin server recover"}, []string{"server add"}},
+		{"swapped addresses", func(f *fixture) {
+			wipe(f, 1)
+			wipe(f, 2)
+			f.servers[1].health.Server.Id, f.servers[2].health.Server.Id = "s2", "s1"
+		}, nil, []string{"recover"}},
+		{"unschedulable", func(f *fixture) {
+			f.namespace = "trivet"
+			f.serverPods = []*operatorv1.Pod{{Name: "pod-0"}, {Name: "pod-1", WaitingReason: "Unschedulable"}}
+		}, []string{"pod-1 scheduled critical", "-n trivet describe pod pod-1"}, []string{"recover", "pod-0"}},
+		{"restarted", func(f *fixture) {
+			f.stateUnknown, f.nodes, f.key.Active = true, nil, false
+		}, []string{"state unknown", "are not known"}, []string{"issuing CA", "no nodes"}},
+	} {
+		f := newFixture(t)
+		f.local.Leader = ""
+		f.stopServer(1)
+		f.stopServer(2)
+		tt.change(f)
+		var text string
+		for _, x := range f.evaluate(nil) {
+			text += fmt.Sprintln(x.GetTarget(), x.GetCheck(), x.GetLevel(), x.GetMessage(), x.GetHint())
+		}
+		has := func(s string) bool { return strings.Contains(text, s) }
+		if slices.ContainsFunc(tt.want, func(s string) bool { return !has(s) }) || slices.ContainsFunc(tt.notWant, has) {
+			t.Errorf("%s: want %q and not %q in:\n%s", tt.name, tt.want, tt.notWant, text)
+		}
+	}
+}

@@ -207,7 +207,7 @@ func (f *facts) checkConnection(n node, client *Client) (connected bool) {
 	case id.GetDenied() && client == nil:
 		message, hint = "not connected: its identity is denied", "run `trivet admin node delete NODE`, or allow and enroll it again"
 	case f.local.GetLeader() == "":
-		level, message, hint = unknown, "not connected; nodes cannot register without a leader", "repair the servers first"
+		level, message, hint = unknown, "not known: nodes cannot register without a leader", "repair the servers first"
 	case slices.ContainsFunc(f.servers, (*server).isNearlyFull):
 		// The warning comes long before a server refuses a node, and none records which it has refused.
 		message = "not connected: it is down or cut off, or the servers have refused it for lack of room"

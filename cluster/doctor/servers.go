@@ -62,6 +62,12 @@ func (f *facts) isDenied(s *server) bool {
 	return row.GetDenied()
 }
 
+// isWiped reports whether a stranger responds at the address of s. Another member there has only moved.
+func (f *facts) isWiped(s *server) bool {
+	isResponder := func(m *server) bool { return m.ID == s.health.GetServer().GetId() }
+	return s.err == nil && !slices.ContainsFunc(f.servers, isResponder)
+}
+
 func (f *facts) highestRevision() (revision uint64) {
 	for _, s := range f.servers {
 		if s.responded() {
@@ -74,6 +80,8 @@ func (f *facts) highestRevision() (revision uint64) {
 // A voterTally counts the voters by their state.
 type voterTally struct {
 	total, ready, halted int
+	// wiped counts the voters at whose address a server without their data responds.
+	wiped int
 	// followers counts the voters that name a server as the leader, by its ID.
 	followers map[string]int
 }
@@ -85,6 +93,9 @@ func (f *facts) tallyVoters() voterTally {
 			continue
 		}
 		voters.total++
+		if f.isWiped(s) {
+			voters.wiped++
+		}
 		if s.isHalted() {
 			voters.halted++
 		} else if s.responded() {
@@ -97,13 +108,14 @@ func (f *facts) tallyVoters() voterTally {
 	return voters
 }
 
-func (f *facts) checkQuorum(out *findings) {
+// checkQuorum returns false if the cluster is not known to accept changes.
+func (f *facts) checkQuorum(out *findings) bool {
 	voters := f.tallyVoters()
 	cluster, quorum := out.aboutCluster(), voters.total/2+1
 	// The servers that are down do not matter if the others have a quorum.
 	if voters.halted >= quorum && len(voters.followers) == 0 {
 		cluster.add("leader", critical, serverhealth.RepairLog, "no server can apply the log, so nothing can change until an operator acts")
-		return
+		return false
 	}
 	// A halted server names no leader, but still counts toward the quorum of one that is not halted.
 	i := slices.IndexFunc(f.servers, func(s *server) bool {
@@ -119,25 +131,54 @@ func (f *facts) checkQuorum(out *findings) {
 	if i < 0 && slices.ContainsFunc(f.servers, f.isOutOfReach) {
 		cluster.add("leader", unknown, "choose another server with --server",
 			"not checked: %s cannot connect to a majority", f.local.GetServer().GetName())
-		return
+		return false
 	}
 	if i < 0 {
-		cluster.add("leader", critical,
-			"start or reconnect a majority of the servers; if they are lost for good, see `trivet admin server recover --help`",
+		cluster.add("leader", critical, f.suggestQuorumRepair(voters),
 			"no leader has a quorum, as seen from %s; other findings may be out of date", f.local.GetServer().GetName())
-		return
+		return false
 	}
 	leader := f.servers[i]
 	cluster.add("leader", healthy, "", "%s is the leader according to %d servers", leader.name, voters.followers[leader.ID])
 	if voters.ready > quorum {
 		cluster.add("tolerance", healthy, "", "%d of %d voters are ready; %d may fail", voters.ready, voters.total, voters.ready-quorum)
-		return
+		return true
 	}
 	cluster.add("tolerance", warning, "repair the servers that are not ready, or add servers with `trivet admin server add ADDRESS`",
 		"%d of %d voters are ready; the cluster tolerates no failure", voters.ready, voters.total)
+	return true
 }
 
-func (f *facts) checkServers(out *findings, client *Client) {
+// suggestQuorumRepair names a recovery, which can lose writes, only if the voters that may still have
+// their data are no majority. A server that is merely silent may come back.
+func (f *facts) suggestQuorumRepair(voters voterTally) string {
+	switch {
+	case voters.total-voters.wiped <= voters.total/2:
+		return "a majority of the servers has lost its data; see `trivet admin server recover --help`, which can lose the latest writes"
+	case slices.ContainsFunc(f.serverPods, isUnschedulable):
+		return "give the servers' unschedulable pods a node; they come back with their data"
+	}
+	return "start or reconnect a majority of the servers; see docs/guides/runbook.md#the-quorum-is-lost"
+}
+
+func isUnschedulable(p *operatorv1.Pod) bool { return p.GetWaitingReason() == "Unschedulable" }
+
+// checkScheduling names the servers' pods for which Kubernetes has no node, as after a drain.
+func (f *facts) checkScheduling(out *findings, hasQuorum bool) {
+	level := critical
+	if hasQuorum {
+		level = warning
+	}
+	for _, pod := range f.serverPods {
+		if isUnschedulable(pod) {
+			hint := fmt.Sprintf("see why with `kubectl -n %s describe pod %s`; if its volume is on a cordoned node, uncordon that",
+				f.namespace, pod.GetName())
+			out.about("server", pod.GetName()).add("scheduled", level, hint, "its pod is unschedulable")
+		}
+	}
+}
+
+func (f *facts) checkServers(out *findings, client *Client, hasQuorum bool) {
 	self := f.local.GetServer()
 	if !slices.ContainsFunc(f.servers, func(s *server) bool { return s.ID == self.GetId() }) {
 		hint := "use another server, or run `trivet admin server add " + self.GetAddress() + "`"
@@ -158,11 +199,17 @@ func (f *facts) checkServers(out *findings, client *Client) {
 			sub.add("reachable", unknown, "repair the connection between the servers",
 				"not checked: it runs, but %s cannot connect to it", self.GetName())
 		case s.err != nil:
-			sub.add("reachable", critical,
-				fmt.Sprintf("start or reconnect the server, or replace it with `trivet admin server add ADDRESS --replaces %s`", s.name),
-				"%s gets no response at %s: %s", self.GetName(), s.Address, describeSilence(s.err))
+			hint := "start or reconnect the server"
+			if hasQuorum { // a replacement is a write
+				hint += fmt.Sprintf(", or replace it with `trivet admin server add ADDRESS --replaces %s`", s.name)
+			}
+			sub.add("reachable", critical, hint, "%s gets no response at %s: %s", self.GetName(), s.Address, describeSilence(s.err))
 		case !s.responded():
-			sub.add("membership", critical, fmt.Sprintf("run `trivet admin server add %s --replaces %s`", s.Address, s.ID),
+			hint := fmt.Sprintf("run `trivet admin server add %s --replaces %s`", s.Address, s.ID)
+			if !hasQuorum {
+				hint = "repair the quorum first; see the check leader"
+			}
+			sub.add("membership", critical, hint,
 				"lost its data or its address: %s responds at %s with another ID", info.GetName(), s.Address)
 		default:
 			sub.add("reachable", healthy, "", "responding at %s", s.Address)
@@ -236,6 +283,10 @@ func (f *facts) addLocalChecks(sub subject, h *peerv1.HealthResponse, client *Cl
 		}
 	}
 	if h.GetProblem() != "" && !explained {
-		sub.add("ready", critical, "see the server's log", "%s", h.GetProblem())
+		hint := "see the server's log"
+		if h.GetLeader() == "" {
+			hint = "see the check leader"
+		}
+		sub.add("ready", critical, hint, "%s", h.GetProblem())
 	}
 }

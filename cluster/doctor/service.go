@@ -36,6 +36,8 @@ const (
 type Config struct {
 	Raft *replica.Replica
 	Root func() *fsm.Root
+	// KnowsState reports whether Root is the last state that this server has had.
+	KnowsState func() bool
 	// Health, Source and Info describe this server.
 	Health *serverhealth.Checker
 	Source *pki.Source
@@ -59,6 +61,8 @@ type Kubernetes struct {
 	Namespace string
 	// ListNodes returns the nodes that are meant to run trivet, and the others.
 	ListNodes func() (selected, others []string)
+	// ListServerPods returns the pods of the servers.
+	ListServerPods func() []*operatorv1.Pod
 }
 
 // A Client is a caller that may not see all namespaces.
@@ -184,8 +188,9 @@ func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts
 	if k := s.cfg.Kubernetes; k != nil {
 		selected, others := k.ListNodes()
 		f.namespace, f.bareNodes, f.leftOutNodes = k.Namespace, listBareNodes(s.coverage(), selected), others
+		f.serverPods = k.ListServerPods()
 	}
-	f.root, f.now = s.cfg.Root(), time.Now()
+	f.stateUnknown, f.root, f.now = !s.cfg.KnowsState(), s.cfg.Root(), time.Now()
 	return f, nil
 }
 

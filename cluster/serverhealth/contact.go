@@ -171,7 +171,7 @@ func (m *Monitor) CheckLeader() health.Check {
 	_, address := m.Raft.Leader()
 	switch v := m.View(); {
 	case !v.hasLeader():
-		c.Message, c.Hint = "no contact with a leader", "a majority of the servers must be up and connected; run `trivet status`"
+		c.Message, c.Hint = "no contact with a leader", "a majority of the servers must be up and connected"
 	case v.CutOff:
 		c.Message = "hears the leader, but cannot connect to it at " + address
 		c.Hint = "check the firewalls and routes from this server to that address"

@@ -65,6 +65,9 @@ type Decision struct {
 	Ready bool
 	// RenewLeases is set if changes of access reach this server.
 	RenewLeases bool
+	// UseLastState is set if the server has no leader to follow, and callers come to it only because no other
+	// serves. It then decides on its last state until the leases end.
+	UseLastState bool
 	// Disconnect is set if callers should be made to look for a server on the majority's side.
 	Disconnect bool
 
@@ -102,6 +105,8 @@ func Decide(v View) Decision {
 	d.Serve = works && canForward && !v.DiskFailed && !v.hasStalledAlone(v.Facts)
 	d.Ready = follows && !v.CutOff && v.CaughtUp && !v.DiskFailed && v.PendingWrite < unreadyAfter*v.Timeout
 	d.RenewLeases = follows && v.CaughtUp
+	isSound := !v.Diverged && !v.Excluded && v.ClockSkew <= maxServingSkew
+	d.UseLastState = isSound && !d.Serve && (v.Halted || v.CutOff || !v.hasLeader())
 	d.Disconnect = v.Leaderless > isolationTimeout || (v.CutOff && v.Leaderless > cutOffTimeout)
 
 	v.decideLeadership(&d)

@@ -233,3 +233,26 @@ func TestFactsSurviveTheWire(t *testing.T) {
 		t.Errorf("got %+v, want %+v", got, all)
 	}
 }
+
+func TestOnlySoundServerWithoutLeaderUsesLastState(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(*View)
+		want   bool
+	}{
+		"follower":    {func(*View) {}, false},
+		"catching up": {func(v *View) { v.CaughtUp = false }, false},
+		"election":    {func(v *View) { v.Leader, v.Silence = "", v.Timeout }, false},
+		"no leader":   {func(v *View) { v.Leader, v.Silence = "", time.Minute }, true},
+		"cut off":     {func(v *View) { v.Leader, v.CutOff = "", true }, true},
+		"halted":      {func(v *View) { v.Halted = true }, true},
+		"diverged":    {func(v *View) { v.Leader, v.CutOff, v.Diverged = "", true, true }, false},
+		"dropped":     {func(v *View) { v.Leader, v.CutOff, v.Excluded = "", true, true }, false},
+	} {
+		v := View{Timeout: time.Second, Leader: "other"}
+		v.CaughtUp = true
+		tt.change(&v)
+		if got := Decide(v).UseLastState; got != tt.want {
+			t.Errorf("%s: UseLastState = %t, want %t", name, got, tt.want)
+		}
+	}
+}

@@ -164,6 +164,11 @@ func (t *Table) apply(resp *carrierv1.HoldAccessResponse) {
 			t.deny(l, decision.GetDenial())
 		}
 	}
+	for id, decision := range resp.GetProvisional() {
+		if l := t.byID[id]; l != nil {
+			t.applyProvisional(l, decision, time.Duration(resp.GetStaleness()))
+		}
+	}
 	if !resp.GetConfirmed() {
 		return
 	}
@@ -174,8 +179,27 @@ func (t *Table) apply(resp *carrierv1.HoldAccessResponse) {
 	}
 }
 
+// applyProvisional handles an access that a state of the given age allows.
+func (t *Table) applyProvisional(l *lease, decision *carrierv1.AccessDecision, age time.Duration) {
+	if l.denial != nil || l.expired || l.access.isGranted() {
+		return
+	}
+	if !l.verified {
+		l.view = decision.GetView()
+		// The lease counts from the state, or each new connection would get a whole one.
+		if current := time.Now().Add(-age); current.Before(l.renewed) {
+			l.renewed = current
+		}
+	}
+	for h := range l.holders {
+		if h.confirmed != nil {
+			t.callbacks = append(t.callbacks, h.confirmed)
+		}
+	}
+}
+
 func (t *Table) renew(l *lease) {
-	l.renewed, l.denial, l.expired = time.Now(), nil, false
+	l.renewed, l.denial, l.expired, l.verified = time.Now(), nil, false, true
 	for h := range l.holders {
 		if h.watch != nil {
 			t.setLost(h.watch, false)

@@ -5,6 +5,9 @@
 // manager pushes denials and confirms all other accesses every second. An access that goes
 // unconfirmed for the cluster's access lease ends too, since the node may have missed
 // a denial.
+//
+// A server without a leader confirms nothing. Its provisional decisions let a user read logs
+// and rows until that server's own lease ends, but open no pod.
 package lease
 
 import (
@@ -38,8 +41,17 @@ const (
 	maxRequestBytes = 1 << 20
 )
 
-// ErrExpired is the cause with which an unconfirmed access ends.
-var ErrExpired = errs.New(codes.Unavailable, "POD_ACCESS_REVOKED", "node could not confirm access to the workload before its lease ended")
+// quorumHint is for a user, who can do nothing about an unconfirmed access.
+const quorumHint = "it works again once the node reaches a majority of the servers; an operator's `trivet doctor` says what to repair"
+
+var (
+	// ErrExpired is the cause with which an unconfirmed access ends.
+	ErrExpired = errs.New(codes.Unavailable, "POD_ACCESS_REVOKED",
+		"your access has ended, because the node could not confirm it with a quorum of the servers").WithHint(quorumHint)
+	// ErrUnconfirmed is the error for an access that has never been confirmed.
+	ErrUnconfirmed = errs.New(codes.Unavailable, "NO_LEADER",
+		"the node cannot confirm new access with a quorum of the servers").WithHint(quorumHint)
+)
 
 var errFull = errs.Errorf(codes.ResourceExhausted, "too many different workloads and destinations are in use on the node")
 
@@ -102,6 +114,7 @@ type lease struct {
 	holders  map[*holder]bool
 	answered bool            // the current stream has brought a decision
 	allowed  bool            // the decision on the current stream
+	verified bool            // a server with a leader has allowed it
 	expired  bool            // set from an expiry to the next renewal
 	denial   error           // the latest decision on any stream, if it was a denial
 	view     *carrierv1.View // of an observer that is allowed
@@ -136,7 +149,7 @@ func New(pool *serverpool.Pool, logger *slog.Logger) *Table {
 }
 
 // Hold ties a connection, which the caller has authorized, to access until release is
-// called. It does not block. It fails if the access was denied recently or a limit is reached.
+// called. It does not block. It fails if the access was denied recently or has expired, or a limit is reached.
 //
 // end is called at most once, with the manager's denial or [ErrExpired]. It runs on the
 // table's goroutine, possibly while release returns, and must not block. release may be
@@ -177,8 +190,16 @@ func (t *Table) Confirm(ctx context.Context, access Access) error {
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		return errs.New(codes.Unavailable, "NO_LEADER", "node could not confirm access with the manager: %w", ctx.Err())
+		return ErrUnconfirmed
 	}
+}
+
+// WasConfirmed reports whether a server with a leader has allowed access since the table began to track it.
+func (t *Table) WasConfirmed(access Access) bool {
+	t.mu.Lock()
+	defer t.unlock()
+	l := t.leases[access]
+	return l != nil && l.verified
 }
 
 // View returns the workloads that an observer may see now. It is nil unless access is held and has been
@@ -201,6 +222,8 @@ func (t *Table) add(access Access, h *holder) (release func(), err error) {
 		return nil, err
 	case l.denial != nil && h.watch == nil:
 		return nil, l.denial
+	case l.expired && access.isGranted():
+		return nil, ErrExpired
 	}
 	l.holders[h] = true
 	if h.watch != nil {

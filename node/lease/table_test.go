@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -201,5 +202,52 @@ func TestWatchOutlastsLosses(t *testing.T) {
 		if len(table.leases) > 0 {
 			t.Error("the lease outlasts its watch")
 		}
+	})
+}
+
+// A server without a leader may have missed a denial, so its word must neither start nor prolong anything.
+func TestProvisionalDecisions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const duration, age = 10 * time.Minute, 9 * time.Minute
+		table := newTable()
+		running, fresh := Access{Client: "alice", Verb: "connect"}, Access{Client: "bob", Verb: "connect"}
+		reader, revokedUser := Access{Client: "dora"}, Access{Client: "eve", Verb: "connect"}
+		conns := []*conn{open(t, table, running, ""), open(t, table, revokedUser, "")}
+		table.decide(running, allow)
+		table.decide(revokedUser, deny)
+		time.Sleep(age)
+		open(t, table, fresh, "")
+		conns = append(conns, open(t, table, reader, ""))
+
+		results := map[Access]chan error{fresh: make(chan error, 1), reader: make(chan error, 1)}
+		for a, result := range results {
+			go func() {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				result <- table.Confirm(ctx, a)
+			}()
+		}
+		synctest.Wait()
+		resp := &carrierv1.HoldAccessResponse{Provisional: map[uint64]*carrierv1.AccessDecision{}, Staleness: int64(age)}
+		for id := range table.byID {
+			resp.Provisional[id] = allow
+		}
+		table.apply(resp)
+		if err := <-results[reader]; err != nil {
+			t.Errorf("Confirm(a role) = %v", err)
+		}
+		if err := <-results[fresh]; !errors.Is(err, ErrUnconfirmed) || table.WasConfirmed(fresh) || !table.WasConfirmed(running) {
+			t.Errorf("Confirm(new access to a pod) = %v, want only the running session to be confirmed", err)
+		}
+		open(t, table, revokedUser, revoked)
+
+		time.Sleep(duration - age)
+		table.sweep(duration)
+		if !errors.Is(conns[0].cause, ErrExpired) || !errors.Is(conns[2].cause, ErrExpired) {
+			t.Errorf("at the end of the lease: session = %v, reader = %v; want both to expire", conns[0].cause, conns[2].cause)
+		}
+		open(t, table, running, revoked)
+		table.decide(running, allow)
+		open(t, table, running, "")
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"log/slog"
 	"net"
 	"sync"
@@ -25,6 +26,7 @@ import (
 	"trivet/internal/limit"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
+	"trivet/node/lease"
 	"trivet/node/relayclient"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
@@ -114,6 +116,8 @@ func hasSameGroups(previous, next *x509.Certificate) bool {
 func (n *Carriers) verifyGrant(token []byte, client pki.ID) (string, error) {
 	g, err := ticket.VerifyGrant(n.GrantKeys(), token, time.Now())
 	switch {
+	case errors.Is(err, ticket.ErrExpired) && !n.cfg.Pool.IsServing():
+		return "", lease.ErrUnconfirmed // no clock is to blame: nobody renews grants
 	case err != nil:
 		return "", errs.Errorf(codes.PermissionDenied, "invalid session grant: %w", err)
 	case g.Client != client.String() || g.Node != n.cfg.Name:

@@ -235,7 +235,7 @@ func (p *process) spawnNative() error {
 	p.cfg.Native.RegisterMetrics(p.cfg.Registry)
 	ports := podstream.New(podstream.Config{
 		Node: p.cfg.Hello.GetName(), GrantKeys: p.cfg.Native.GrantKeys, Manager: carriersvc.NewCarriersClient(p.cfg.Pool),
-		Registry: p.cfg.Registry, Logger: p.cfg.Logger,
+		IsServing: p.cfg.Pool.IsServing, Registry: p.cfg.Registry, Logger: p.cfg.Logger,
 		Volumes: p.volumes, Leases: p.leases, Workloads: p.cfg.Source.Get, Bypass: p.findBypass,
 	})
 	p.cfg.Native.SetHandler(func(ctx context.Context, st *carrier.Stream) {

@@ -51,9 +51,8 @@ func TestCommandsExplainALostQuorum(t *testing.T) {
 		r := c.Trivet(t, harness.ClientContext, "list")
 		return strings.HasPrefix(r.Err, "Waiting for the servers") && strings.Contains(r.Err, "no contact with a leader")
 	})
-	// The harness ends a command long before the timeout of a scan.
 	r := c.Trivet(t, harness.OperatorContext, "top")
-	if r.Code != 6 || !strings.Contains(r.Err, "no server is ready") || !strings.Contains(r.Err, "leader") {
-		t.Errorf("top: exit %d, want a warning and the cause\n%s", r.Code, r.Err)
+	if !strings.Contains(r.Err, "no server is ready") || !strings.Contains(r.Err, "requests is not deployed") {
+		t.Errorf("top: exit %d, want a warning and an answer from the last state\n%s", r.Code, r.Err)
 	}
 }

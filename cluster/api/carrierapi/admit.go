@@ -31,7 +31,8 @@ import (
 
 // AdmitPodStream decides a stream that a client has opened to the calling node.
 func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStreamRequest) (*carrierv1.AdmitPodStreamResponse, error) {
-	if err := s.checkLeader(); err != nil {
+	provisional := !s.cfg.HasLeader()
+	if err := s.checkState(); err != nil {
 		return nil, err
 	}
 	now, stream, node := time.Now(), req.GetStream(), roles.Caller(ctx).Name
@@ -46,7 +47,12 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 		return nil, errs.Errorf(codes.Unavailable, "access to the pod has expired by the server's clock, but not by the node's").
 			WithHint("check the clocks with `trivet doctor`")
 	}
-	return s.admit(ctx, g, req)
+	resp, err := s.admit(ctx, g, req)
+	if err != nil {
+		return nil, err
+	}
+	resp.Provisional = provisional
+	return resp, nil
 }
 
 // admit decides a stream whose grant is valid.

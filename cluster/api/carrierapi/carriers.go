@@ -35,6 +35,7 @@ const (
 type Core interface {
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
+	Staleness() time.Duration
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 }
@@ -63,6 +64,10 @@ type Config struct {
 	RecheckClient func(context.Context, *carrierv1.Access) error
 	// HasLeader reports whether this server has had recent contact with a leader.
 	HasLeader func() bool
+	// UseLastState reports whether this server has no leader to wait for.
+	UseLastState func() bool
+	// NodeConnected reports whether any server holds a node's control stream.
+	NodeConnected func(node string) bool
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 	Audit    *audit.Log
@@ -83,11 +88,11 @@ func New(cfg Config) *Service {
 
 // GetRelayTickets issues tickets with which a node offers a service or a user reaches it.
 func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
-	list := s.listRelays
-	if worksWithoutLeader(req.GetService()) {
-		list = s.listKnownRelays
+	// Like Diagnose, the inspector is needed most when a server is broken, and shows only trivet's own processes.
+	if err := s.checkState(); err != nil && req.GetService() != carrierv1.Service_SERVICE_INSPECT {
+		return nil, err
 	}
-	relays, err := list()
+	relays, err := s.listRelays()
 	if err != nil {
 		return nil, err
 	}
@@ -118,10 +123,13 @@ func (s *Service) tunnelTickets(
 }
 
 // SessionTickets issues the tickets with which the caller, who must own session, reaches
-// nodes. session may be nil. It fails with Unavailable while the server has no leader.
+// nodes. session may be nil. It fails with Unavailable while the server is catching up.
 func (s *Service) SessionTickets(
 	ctx context.Context, session *commandv1.SessionRow, nodes []string,
 ) (*carrierv1.GetRelayTicketsResponse, error) {
+	if err := s.checkState(); err != nil {
+		return nil, err
+	}
 	relays, err := s.listRelays()
 	if err != nil {
 		return nil, err
@@ -145,21 +153,30 @@ func (m minter) mintTunnelTickets(root *fsm.Root, nodes []string, session *comma
 // checkLeader returns an error if this server's state may predate a partition.
 func (s *Service) checkLeader() error {
 	if !s.cfg.HasLeader() {
-		return errs.New(codes.Unavailable, "NO_LEADER", "server has lost contact with the leader; its state may be stale").
-			WithHint("retry on another server").WithRetry(noLeaderRetry)
+		return errs.New(codes.Unavailable, "NO_LEADER", "the server does not follow a leader, so its state may be out of date").
+			WithHint("a majority of the servers must be up and connected; see `trivet doctor`").WithRetry(noLeaderRetry)
 	}
 	return nil
 }
 
-// listRelays returns the relays to issue tickets for. It fails without a leader.
-func (s *Service) listRelays() ([]Relay, error) {
-	if err := s.checkLeader(); err != nil {
-		return nil, err
+// checkState returns an error if the local state is not current, and a better one can be expected soon.
+func (s *Service) checkState() error {
+	if err := s.checkLeader(); err != nil && !s.cfg.UseLastState() {
+		return err
 	}
-	return s.listKnownRelays()
+	return nil
 }
 
-func (s *Service) listKnownRelays() ([]Relay, error) {
+// readLatest returns a state with all committed changes, or the last one if there is no leader to ask.
+func (s *Service) readLatest(ctx context.Context) (*fsm.Root, error) {
+	if s.cfg.UseLastState() {
+		return s.cfg.Core.Read(ctx, engine.Stale, 0)
+	}
+	return s.cfg.Core.Read(ctx, engine.Linearizable, 0)
+}
+
+// listRelays returns the relays to issue tickets for.
+func (s *Service) listRelays() ([]Relay, error) {
 	relays, err := s.cfg.Relays()
 	return relays[:min(len(relays), maxRelays)], err
 }

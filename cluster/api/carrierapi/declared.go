@@ -54,7 +54,7 @@ func (s *Service) listSubstitutes(namespace string) (substitutes []catalog.Place
 	root := s.cfg.Core.Root()
 	usable := func(p *commandv1.Pod) bool {
 		served := catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}.CheckPod(p) == nil
-		return served && p.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED && !p.GetHostNetwork() && !root.IsDrained(p.GetNode())
+		return served && catalog.IsReady(p) && !p.GetHostNetwork() && !root.IsDrained(p.GetNode())
 	}
 	for _, key := range s.cfg.Catalog.List(namespace) {
 		w, _ := s.cfg.Catalog.Get(key.Namespace, key.Name)

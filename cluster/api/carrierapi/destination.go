@@ -54,6 +54,7 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 	}
 	coverage := catalog.Coverage{Root: s.cfg.Core.Root(), Catalog: s.cfg.Catalog}
 	candidates := catalog.Target{Workload: row, Service: target.Service, Pod: target.Pod}.Pods()
+	candidates = catalog.SortPods(candidates, s.cfg.NodeConnected)
 	if err := coverage.CheckPods(candidates); err != nil {
 		d.err = err
 		return d

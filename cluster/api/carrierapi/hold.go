@@ -3,9 +3,11 @@
 package carrierapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -185,7 +187,8 @@ func mayChangeAccess(e fsm.Event) bool {
 // all of the stream's.
 func (s *Service) decide(stream carriersvc.Carriers_HoldAccessServer, accesses []*heldAccess, all bool) error {
 	if err := s.checkLeader(); err != nil {
-		return err
+		// The error makes the node look for a server that can renew its leases.
+		return cmp.Or(s.sendProvisional(stream, accesses), err)
 	}
 	ctx := stream.Context()
 	s.recheckAll(ctx, accesses)
@@ -193,13 +196,7 @@ func (s *Service) decide(stream carriersvc.Carriers_HoldAccessServer, accesses [
 	if err := s.confirmDenials(ctx, changed); err != nil {
 		return err
 	}
-	for len(changed) > 0 {
-		decisions := make(map[uint64]*carrierv1.AccessDecision)
-		for size := 0; size < maxResponseBytes && len(changed) > 0; changed = changed[1:] {
-			decision := changed[0].takeDecision()
-			decisions[changed[0].id] = decision
-			size += decisionOverhead + proto.Size(decision)
-		}
+	for decisions := range takeDecisions(changed) {
 		if err := stream.Send(&carrierv1.HoldAccessResponse{Decisions: decisions}); err != nil {
 			return err
 		}
@@ -208,6 +205,39 @@ func (s *Service) decide(stream carriersvc.Carriers_HoldAccessServer, accesses [
 		return nil
 	}
 	return stream.Send(&carrierv1.HoldAccessResponse{Confirmed: true})
+}
+
+// sendProvisional tells the node which accesses the last state allows, if there is no leader to wait for. It
+// sends no denials, because nothing can confirm them.
+func (s *Service) sendProvisional(stream carriersvc.Carriers_HoldAccessServer, accesses []*heldAccess) error {
+	if !s.cfg.UseLastState() {
+		return nil
+	}
+	s.recheckAll(stream.Context(), accesses)
+	staleness := int64(s.cfg.Core.Staleness())
+	for decisions := range takeDecisions(slices.DeleteFunc(accesses, func(h *heldAccess) bool { return h.verdict() != allowed })) {
+		if err := stream.Send(&carrierv1.HoldAccessResponse{Provisional: decisions, Staleness: staleness}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeDecisions yields the decisions about accesses by ID, in parts that fit a response.
+func takeDecisions(accesses []*heldAccess) iter.Seq[map[uint64]*carrierv1.AccessDecision] {
+	return func(yield func(map[uint64]*carrierv1.AccessDecision) bool) {
+		for len(accesses) > 0 {
+			decisions := make(map[uint64]*carrierv1.AccessDecision)
+			for size := 0; size < maxResponseBytes && len(accesses) > 0; accesses = accesses[1:] {
+				decision := accesses[0].takeDecision()
+				decisions[accesses[0].id] = decision
+				size += decisionOverhead + proto.Size(decision)
+			}
+			if !yield(decisions) {
+				return
+			}
+		}
+	}
 }
 
 // confirmDenials checks the denied accesses again on the latest state. A server that is

@@ -72,7 +72,7 @@ func (s *Service) WatchHosts(req *carrierv1.WatchHostsRequest, stream grpc.Serve
 func (s *Service) listHosts(
 	ctx context.Context, sub grants.Subject, req *carrierv1.WatchHostsRequest,
 ) (*carrierv1.WatchHostsResponse, error) {
-	if err := s.checkLeader(); err != nil {
+	if err := s.checkState(); err != nil {
 		return nil, err
 	}
 	if err := s.cfg.Catalog.Ready(ctx); err != nil {

@@ -20,7 +20,6 @@ import (
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
-	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
@@ -75,7 +74,7 @@ func (s *Service) WatchPodGrants(
 			d = w.find(ctx)
 		case <-subnets.Changed():
 			subnets.Take()
-			due = w.asksFor(grants.Connect) && s.cfg.HasLeader()
+			due = w.asksFor(grants.Connect) && s.checkState() == nil
 		case <-renew.C:
 			due = true
 		case <-ctx.Done():
@@ -196,7 +195,7 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 	}
 	w, ports := req.GetWorkload(), req.GetPorts()
 	subject := w.GetNamespace() + "/" + w.GetName()
-	if _, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
+	if _, err := s.readLatest(ctx); err != nil {
 		return err
 	}
 	record := audit.Event{
@@ -223,7 +222,7 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 func (s *Service) mintPodGrants(
 	ctx context.Context, sub grants.Subject, d destination, verbs []string,
 ) (*carrierv1.WatchPodGrantsResponse, error) {
-	if err := s.checkLeader(); err != nil {
+	if err := s.checkState(); err != nil {
 		return nil, err
 	}
 	now, w := time.Now(), d.workload

@@ -37,12 +37,6 @@ var auditedServices = map[carrierv1.Service]auditedService{
 	carrierv1.Service_SERVICE_INSPECT: {ticket.InspectEndpoint, "node.inspect", 1},
 }
 
-// worksWithoutLeader reports whether tickets for a service may rest on stale state. Like Diagnose, the
-// inspector is needed most during an outage, changes nothing, and shows only trivet's own processes.
-func worksWithoutLeader(service carrierv1.Service) bool {
-	return service == carrierv1.Service_SERVICE_INSPECT
-}
-
 // auditedTickets issues tickets for an audited service.
 func (s *Service) auditedTickets(
 	ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest,
@@ -85,7 +79,7 @@ func (s *Service) auditedTickets(
 // mintPeers returns a ticket for each node of req. It fails unless the caller can use the service on all of them.
 func (s *Service) mintPeers(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) ([]*carrierv1.Peer, error) {
 	level := engine.Linearizable
-	if worksWithoutLeader(req.GetService()) && !s.cfg.HasLeader() {
+	if !s.cfg.HasLeader() { // GetRelayTickets has allowed that
 		level = engine.Stale
 	}
 	root, err := s.cfg.Core.Read(ctx, level, 0)

@@ -126,7 +126,7 @@ func controlRollout(rollout *commandv1.RolloutRow, state commandv1.RolloutState,
 
 // Undeploy stops a module on all nodes, also on those that failed to stop it before.
 func (s *Service) Undeploy(ctx context.Context, req *modulev1.UndeployRequest) (*modulev1.UndeployResponse, error) {
-	root, _, err := s.readModule(ctx, req.GetName())
+	root, _, err := s.readModule(ctx, engine.Linearizable, req.GetName())
 	if err != nil {
 		return nil, err
 	}
@@ -137,7 +137,7 @@ func (s *Service) Undeploy(ctx context.Context, req *modulev1.UndeployRequest) (
 
 // Control pauses, resumes or aborts a module's rollout.
 func (s *Service) Control(ctx context.Context, req *modulev1.ControlRequest) (*modulev1.ControlResponse, error) {
-	root, _, err := s.readModule(ctx, req.GetName())
+	root, _, err := s.readModule(ctx, engine.Linearizable, req.GetName())
 	if err != nil {
 		return nil, err
 	}
@@ -165,15 +165,15 @@ func (s *Service) proposeChange(ctx context.Context, name string, cmds ...*comma
 			return nil, err
 		}
 	}
-	root, row, err := s.readModule(ctx, name)
+	root, row, err := s.readModule(ctx, engine.Linearizable, name)
 	if err != nil {
 		return nil, err
 	}
 	return moduleToAPI(root, row), nil
 }
 
-func (s *Service) readModule(ctx context.Context, name string) (*fsm.Root, *commandv1.ModuleRow, error) {
-	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
+func (s *Service) readModule(ctx context.Context, level engine.Level, name string) (*fsm.Root, *commandv1.ModuleRow, error) {
+	root, err := s.cfg.Core.Read(ctx, level, 0)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -186,7 +186,7 @@ func (s *Service) readModule(ctx context.Context, name string) (*fsm.Root, *comm
 
 // Get returns one module.
 func (s *Service) Get(ctx context.Context, req *modulev1.GetRequest) (*modulev1.GetResponse, error) {
-	root, row, err := s.readModule(ctx, req.GetName())
+	root, row, err := s.readModule(ctx, engine.Latest, req.GetName())
 	if err != nil {
 		return nil, err
 	}
@@ -195,7 +195,7 @@ func (s *Service) Get(ctx context.Context, req *modulev1.GetRequest) (*modulev1.
 
 // List returns all modules and bundles.
 func (s *Service) List(ctx context.Context, _ *modulev1.ListRequest) (*modulev1.ListResponse, error) {
-	root, err := s.cfg.Core.Read(ctx, engine.Default, 0)
+	root, err := s.cfg.Core.Read(ctx, engine.Latest, 0)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/actors"
+	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/timing/retry"
@@ -16,7 +17,7 @@ import (
 
 // Watch streams the states of one module.
 func (s *Service) Watch(req *modulev1.GetRequest, out grpc.ServerStreamingServer[modulev1.GetResponse]) error {
-	root, row, err := s.readModule(out.Context(), req.GetName())
+	root, row, err := s.readModule(out.Context(), engine.Linearizable, req.GetName())
 	if err != nil {
 		return err
 	}

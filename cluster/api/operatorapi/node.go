@@ -46,11 +46,13 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	if wanted := req.GetRows().GetNamespace(); wanted != "" {
 		isWanted = func(namespace string) bool { return namespace == wanted }
 	}
+	leaderless := s.isLeaderless()
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision(), RemovedNodes: s.listRemovedNodes(root, req, isWanted)}
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
 			n.Connected = s.isConnected(row.GetName())
+			n.ConnectionUnknown = leaderless && !n.Connected
 			if agent := row.GetUpstreamAgent(); agent != nil {
 				n.UpstreamAgent = toUpstreamAgent(agent, n.Connected)
 			} else {
@@ -86,7 +88,7 @@ func (s *Service) listRowNodes(
 	isWanted := func(namespace string) bool {
 		return cmp.Or(wanted, namespace) == namespace && view.ShowsSome(v, namespace)
 	}
-	hasPods := false
+	hasPods, leaderless := false, s.isLeaderless()
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision(), RemovedNodes: s.listRemovedNodes(root, req, isWanted)}
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
@@ -95,7 +97,9 @@ func (s *Service) listRowNodes(
 				return nil, false
 			}
 			hasPods = true
-			return &operatorv1.Node{Name: name, Connected: s.isConnected(name), Modules: true}, row.GetModules() || s.hasModules(root, name)
+			n := &operatorv1.Node{Name: name, Connected: s.isConnected(name), Modules: true}
+			n.ConnectionUnknown = leaderless && !n.Connected
+			return n, row.GetModules() || s.hasModules(root, name)
 		})
 	switch {
 	case err != nil || len(out.GetNodes()) > 0 || req.GetPage().GetToken() != "":
@@ -224,6 +228,9 @@ func (s *Service) awaitNodes(ctx context.Context, nodes []string, revision uint6
 func (s *Service) isConnected(node string) bool {
 	return len(s.cfg.View.Servers(actors.ControlStreamID(node))) > 0
 }
+
+// isLeaderless reports whether isConnected can be false for a healthy node, whose control stream begins with a write.
+func (s *Service) isLeaderless() bool { return s.cfg.Monitor.Decide().Leader == "" }
 
 func toNode(row *commandv1.NodeRow) *operatorv1.Node {
 	var drain *operatorv1.NodeDrain

@@ -94,7 +94,7 @@ func (s *Service) listScope(ctx context.Context, namespace string) (grants.Scope
 // Status summarizes the cluster, counting only in the caller's namespaces. It reads local
 // state, so it works without a leader.
 func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
-	root := s.cfg.Core.Root()
+	known, root := s.cfg.Core.KnowsState(), s.cfg.Core.Root()
 	servers, err := s.cfg.Members.Servers(ctx)
 	if err != nil {
 		return nil, err
@@ -103,7 +103,7 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	out := &operatorv1.StatusResponse{
 		ClusterId: root.Meta().GetClusterId(), Server: s.cfg.Name, Version: s.cfg.Version,
 		Leader: s.cfg.Members.Name(leader), Term: s.cfg.Raft.Term(), Revision: root.Revision(), Servers: servers,
-		Ready: s.cfg.Health.Ready() == nil, RestoreEpoch: root.Meta().GetRestoreEpoch(),
+		Ready: s.cfg.Health.Ready() == nil, RestoreEpoch: root.Meta().GetRestoreEpoch(), StateUnknown: !known,
 	}
 	for _, e := range s.cfg.Monitor.Elections() {
 		out.Elections = append(out.Elections, &operatorv1.Election{
@@ -116,7 +116,9 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	if err != nil {
 		return nil, err
 	}
-	s.count(out, root, visible)
+	if known {
+		s.count(out, root, visible)
+	}
 	return out, nil
 }
 

@@ -22,12 +22,12 @@ func (s *Service) Digest(ctx context.Context, _ *operatorv1.DigestRequest) (*ope
 	if err != nil {
 		return nil, err
 	}
-	if level == engine.Default && seen == 0 {
-		level = engine.Stale
-	}
-	root, err := s.cfg.Core.Read(ctx, level, seen)
-	if err != nil {
-		return nil, err
+	// The digest names its revision, so it is true of any state.
+	root := s.cfg.Core.Root()
+	if level == engine.Linearizable || (level == engine.Default && seen > 0) {
+		if root, err = s.cfg.Core.Read(ctx, level, seen); err != nil {
+			return nil, err
+		}
 	}
 	sum := root.Digest()
 	return &operatorv1.DigestResponse{Server: s.cfg.Name, Revision: root.Revision(), Schema: fsm.SchemaVersion, Digest: sum[:]}, nil

@@ -59,14 +59,15 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 }
 
 func (s *Service) listUnserved(root *fsm.Root, pods []*commandv1.Pod) *operatorv1.UnservedPods {
-	return catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}.ListUnserved(pods, s.isConnected)
+	mayBeConnected := func(node string) bool { return s.isConnected(node) || s.isLeaderless() }
+	return catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}.ListUnserved(pods, mayBeConnected)
 }
 
 func (s *Service) describePods(w *commandv1.WorkloadRow) (pods []*operatorv1.Pod) {
 	if authority, ok := s.cfg.Catalog.(catalog.Authority); ok {
 		return authority.DescribePods(w)
 	}
-	for _, p := range w.GetPods() {
+	for _, p := range catalog.SortPods(w.GetPods(), s.isConnected) {
 		pod := catalog.DescribePod(p)
 		pod.LacksProcess = !slices.ContainsFunc(p.GetContainers(), func(c *commandv1.Container) bool { return c.GetId() != "" })
 		pods = append(pods, pod)

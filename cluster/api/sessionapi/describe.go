@@ -79,7 +79,7 @@ func (s *Service) describe(
 			out.Warnings = appendProblem(out.Warnings, checkUnanswered(listed, p))
 			continue
 		}
-		address, ingressURL := findAddresses(w, p, s.cfg.Sessions.Coverage(root))
+		address, ingressURL := findAddresses(w, p, s.cfg.Sessions.Coverage(root), s.cfg.NodeConnected)
 		out.Ports = append(out.Ports, &sessionv1.Port{
 			Id: port.GetId(), Name: p.GetServicePortName(), Number: uint32(p.GetContainerPort()),
 			Protocol: protocolOf(p), Local: uint32(p.GetTargetPort()), Address: address, OtherIds: listCounterparts(others, p),
@@ -155,9 +155,12 @@ func blameMissingTunnel(out *sessionv1.Intercept) {
 
 // findAddresses returns where callers in the cluster and outside reach an intercepted port of w,
 // which may be nil. Either result may be empty.
-func findAddresses(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, c catalog.Coverage) (address, ingressURL string) {
+func findAddresses(
+	w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, c catalog.Coverage, isConnected func(node string) bool,
+) (address, ingressURL string) {
+	pods := catalog.SortPods(w.GetPods(), isConnected)
 	if checkCrashing(w, spec) != nil {
-		return findPodAddress(w, spec, c), "" // an Ingress also needs a ready pod
+		return findPodAddress(pods, spec, c), "" // an Ingress also needs a ready pod
 	}
 	ingressURL = catalog.FindIngressURL(w, spec)
 	// A Service would send most requests past an intercept of one pod.
@@ -168,11 +171,11 @@ func findAddresses(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, c ca
 		}
 		return fmt.Sprintf("%s.%s:%d", spec.GetServiceName(), spec.GetNamespace(), port), ingressURL
 	}
-	return findPodAddress(w, spec, c), ingressURL
+	return findPodAddress(pods, spec, c), ingressURL
 }
 
-func findPodAddress(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, c catalog.Coverage) string {
-	for _, pod := range w.GetPods() {
+func findPodAddress(pods []*commandv1.Pod, spec *commandv1.InterceptSpec, c catalog.Coverage) string {
+	for _, pod := range pods {
 		if fsm.ExpectsAgent(pod) && pod.GetIp() != "" && c.CheckPod(pod) == nil {
 			return net.JoinHostPort(pod.GetIp(), fmt.Sprint(spec.GetContainerPort()))
 		}

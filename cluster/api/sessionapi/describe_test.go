@@ -27,7 +27,7 @@ func TestAddressAvoidsServiceThatSendsNothing(t *testing.T) {
 		w := &commandv1.WorkloadRow{Pods: []*commandv1.Pod{{
 			Node: "node-a", Ip: "10.0.0.1", Phase: commandv1.PodPhase_POD_PHASE_UNREADY, Containers: []*commandv1.Container{{Name: "app", Id: containerID}},
 		}}}
-		if got, _ := findAddresses(w, spec, coverage); got != want {
+		if got, _ := findAddresses(w, spec, coverage, func(string) bool { return true }); got != want {
 			t.Errorf("container ID %q: address = %s, want %s", containerID, got, want)
 		}
 	}

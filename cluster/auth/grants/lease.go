@@ -35,8 +35,8 @@ func AccessLease(root *fsm.Root) time.Duration {
 }
 
 func errLeaseEnded() error {
-	return errs.New(codes.Unavailable, "NO_LEADER", "the server has been unable to confirm your access for too long").
-		WithHint("an operator must repair the servers; see `trivet doctor`").WithRetry(time.Second)
+	return errs.New(codes.Unavailable, "NO_LEADER", "the server is unable to confirm your access, because it has no working quorum").
+		WithHint("an operator must bring back a majority of the servers; their `trivet doctor` says how").WithRetry(time.Second)
 }
 
 // lease returns how long a decision on a current state is valid.

@@ -22,10 +22,12 @@ type Level int
 const (
 	// Default returns a state at least as new as the caller last saw.
 	Default Level = iota
-	// Stale returns the local state immediately.
+	// Stale returns the local state, however old.
 	Stale
 	// Linearizable shows every write acknowledged before the read began.
 	Linearizable
+	// Latest is Linearizable, or Stale on a server that cannot expect a leader.
+	Latest
 )
 
 // ParseLevel parses a MetaConsistency value.
@@ -53,10 +55,16 @@ const (
 )
 
 // Read returns a state that satisfies level. seen is the caller's latest revision,
-// or 0 if unknown.
+// or 0 if unknown. At any level, it needs a leader unless [Engine.KnowsState].
 func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root, error) {
 	switch {
-	case level == Stale:
+	case !e.KnowsState():
+		root, err := e.readLinearizable(ctx, seen)
+		if errs.Reason(err) == reasonNoLeader {
+			return nil, errStateUnknown()
+		}
+		return root, err
+	case level == Stale, level == Latest && e.isWithoutLeader():
 		return e.Root(), nil
 	case level == Default && seen > 0:
 		wctx, cancel := context.WithTimeout(ctx, seenRevisionTimeout)
@@ -69,6 +77,10 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 			return nil, ctx.Err()
 		}
 	}
+	return e.readLinearizable(ctx, seen)
+}
+
+func (e *Engine) readLinearizable(ctx context.Context, seen uint64) (*fsm.Root, error) {
 	rev, err := e.reads.Do(ctx)
 	switch {
 	case err != nil && e.ctx.Err() != nil:
@@ -90,6 +102,25 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 	}
 	e.confirmed.Store(new(time.Now()))
 	return e.Root(), nil
+}
+
+// KnowsState reports whether the local state is the last that this server has had. After a restart it
+// is only a snapshot, or empty, until a leader says which entries of the log are committed.
+func (e *Engine) KnowsState() bool {
+	if e.confirmed.Load() != nil || e.cfg.Replayed == nil {
+		return true
+	}
+	// A halted server gets no further than its last good state.
+	return e.Root().Meta().GetClusterId() != "" && (e.cfg.Replayed() || e.cfg.Halted() != nil)
+}
+
+func errStateUnknown() error {
+	return errs.New(codes.Unavailable, reasonNoLeader, "the cluster's state is not known: the server has had no leader since it started").
+		WithHint("a majority of the servers must be up and connected; see `trivet doctor`").WithRetry(time.Second)
+}
+
+func (e *Engine) isWithoutLeader() bool {
+	return e.cfg.Halted() != nil || (e.cfg.CutOff != nil && e.cfg.CutOff())
 }
 
 // CaughtUp reports whether the local state includes every write that was committed

@@ -33,6 +33,8 @@ type View struct {
 	Workloads    uint32     `json:"workloads"`
 	Pods         uint32     `json:"pods"`
 	ReportedAt   *time.Time `json:"reportedAt,omitempty"`
+	// ConnectionUnknown is set if Connected is false only because the servers have no leader.
+	ConnectionUnknown bool `json:"connectionUnknown,omitempty"`
 	// MissingFeatures says what the node lacks for each feature that cannot work there.
 	MissingFeatures map[string]string `json:"missingFeatures,omitempty"`
 }
@@ -43,6 +45,7 @@ func New(n *operatorv1.Node) View {
 		Name: n.GetName(), Connected: n.GetConnected(), Drain: describeDrain(n.GetDrain()), Version: n.GetVersion(),
 		StealBackend: n.GetStealBackend(), MissingFeatures: n.GetMissingFeatures(), Kernel: n.GetKernel(), BootID: n.GetBootId(),
 		Carriers: n.GetCarrierAddress(), Workloads: n.GetWorkloads(), Pods: n.GetPods(), ReportedAt: render.OptionalTime(n.GetReportedAt()),
+		ConnectionUnknown: n.GetConnectionUnknown(),
 	}
 	if agent := n.GetUpstreamAgent(); agent != nil {
 		v.AgentState, v.PodUID = agent.GetState().String(), agent.GetPodUid()
@@ -54,6 +57,9 @@ func New(n *operatorv1.Node) View {
 var Columns = []render.Column[View]{
 	{Name: "NODE", Value: func(n View) string { return n.Name }},
 	{Name: "CONNECTED", Value: func(n View) string {
+		if n.ConnectionUnknown {
+			return "not known (no leader)"
+		}
 		if state := cmp.Or(n.AgentState, n.Drain); state != "" {
 			return render.YesNo(n.Connected) + " (" + state + ")"
 		}

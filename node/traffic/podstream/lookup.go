@@ -58,7 +58,7 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	network, req := podnet.Of(pod), st.Request().GetPod()
-	admission, err := s.askManager(ctx, st, req, network.Candidates(ctx, name))
+	admission, err := s.askManager(ctx, st, pod, req, network.Candidates(ctx, name))
 	if err != nil {
 		return nil, err
 	}
@@ -83,13 +83,13 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 		return nil, err
 	}
 	if resp != nil {
-		return s.removeHidden(ctx, st, resp.Answer)
+		return s.removeHidden(ctx, st, pod, resp.Answer)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err // the pod's files may not have been read
 	}
 	msg := dnsutil.NameError()
-	if domain := dnsutil.TopLevel(name); !req.GetLookup().GetExternal() && s.isOutside(ctx, st, network, domain) {
+	if domain := dnsutil.TopLevel(name); !req.GetLookup().GetExternal() && s.isOutside(ctx, st, pod, domain) {
 		header := dns.RR_Header{Name: domain, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: outsideTTL}
 		msg.Ns = []dns.RR{&dns.SOA{Hdr: header, Ns: ".", Mbox: "."}}
 	}
@@ -151,8 +151,9 @@ func renameRecords(records []dns.RR, from, to string) {
 
 // isOutside reports whether the user can resolve no name of a top-level domain in the
 // cluster. No fixed list would do: "data" and "shop" are namespaces as well as domains.
-func (s *Server) isOutside(ctx context.Context, st *carrier.Stream, network podnet.Network, domain string) bool {
-	admission, err := s.askManager(ctx, st, st.Request().GetPod(), network.Candidates(ctx, domain))
+func (s *Server) isOutside(ctx context.Context, st *carrier.Stream, pod *workload.Pod, domain string) bool {
+	network := podnet.Of(pod)
+	admission, err := s.askManager(ctx, st, pod, st.Request().GetPod(), network.Candidates(ctx, domain))
 	return err == nil && network.LacksDomain(ctx, domain, admission.GetNames())
 }
 
@@ -168,7 +169,7 @@ func hasAddresses(ctx context.Context, network podnet.Network, servers []string,
 }
 
 // removeHidden returns a response with the records that name nothing hidden from the user.
-func (s *Server) removeHidden(ctx context.Context, st *carrier.Stream, records []dns.RR) (*dns.Msg, error) {
+func (s *Server) removeHidden(ctx context.Context, st *carrier.Stream, pod *workload.Pod, records []dns.RR) (*dns.Msg, error) {
 	var targets []string
 	size := 0
 	for _, rr := range records {
@@ -183,7 +184,7 @@ func (s *Server) removeHidden(ctx context.Context, st *carrier.Stream, records [
 	if len(targets) > 0 {
 		req := proto.CloneOf(st.Request().GetPod())
 		req.GetLookup().External = true
-		admission, err := s.askManager(ctx, st, req, targets)
+		admission, err := s.askManager(ctx, st, pod, req, targets)
 		if err != nil {
 			return nil, err
 		}

@@ -21,6 +21,7 @@ func TestAuthorize(t *testing.T) {
 	set := workload.NewSet([]*workload.Workload{{Namespace: "shop", Name: "web", Pods: []*workload.Pod{{Namespace: "shop", Workload: "web", UID: "1"}}}})
 	s := &Server{cfg: Config{
 		Node: "a", GrantKeys: func() [][]byte { return [][]byte{key} }, Workloads: func() (*workload.Set, <-chan struct{}) { return set, nil },
+		IsServing: func() bool { return true },
 	}}
 	valid := ticket.PodGrant{
 		Node: "a", Client: alice.String(), Namespace: "shop", Workload: "web", PodUID: "1", Ports: []string{"http", "80"}, Expires: time.Now().Add(time.Hour),

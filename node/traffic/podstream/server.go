@@ -41,6 +41,9 @@ const (
 	reasonUnreachable = "POD_PORT_UNREACHABLE"
 )
 
+// confirmTimeout is less than the time for which a client waits for a probe, so that the user learns the cause.
+const confirmTimeout = 4 * time.Second
+
 // Config holds the dependencies of a Server.
 type Config struct {
 	// Node is the node's name, and GrantKeys returns the keys that verify its grants.
@@ -51,12 +54,14 @@ type Config struct {
 	Workloads func() (*workload.Set, <-chan struct{})
 	// Bypass returns a function that connects to a pod's application past its intercepts, or nil if
 	// nothing steals the pod's connections.
-	Bypass   func(ctx context.Context, podUID string) (AppDialer, error)
-	Manager  carriersvc.CarriersClient
-	Leases   *lease.Table
-	Volumes  *volumes.Server
-	Registry prometheus.Registerer
-	Logger   *slog.Logger
+	Bypass  func(ctx context.Context, podUID string) (AppDialer, error)
+	Manager carriersvc.CarriersClient
+	// IsServing reports whether the node is connected to a server that has a quorum.
+	IsServing func() bool
+	Leases    *lease.Table
+	Volumes   *volumes.Server
+	Registry  prometheus.Registerer
+	Logger    *slog.Logger
 }
 
 // An AppDialer connects to an address of a pod from that same address.
@@ -115,6 +120,10 @@ func (s *Server) servePort(ctx context.Context, st *carrier.Stream) error {
 		return err
 	}
 	defer release()
+	// The grant may come from a server that has missed a denial.
+	if err := s.awaitConfirmation(ctx, newAccess(st, pod.Namespace, pod.Workload, carrier.VerbConnect)); err != nil {
+		return err
+	}
 	to, err := resolveTarget(pod, req.GetPort())
 	if err != nil {
 		return err
@@ -134,6 +143,16 @@ func (s *Server) servePort(ctx context.Context, st *carrier.Stream) error {
 	to.close() // saves a descriptor per connection
 	s.splice(ctx, pod, st, conn)
 	return nil
+}
+
+// awaitConfirmation returns nil once a server with a leader has allowed access, which the caller must hold.
+func (s *Server) awaitConfirmation(ctx context.Context, access lease.Access) error {
+	if s.cfg.Leases.WasConfirmed(access) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	return s.cfg.Leases.Confirm(ctx, access)
 }
 
 // acquireLease ties st to a verb of its user until release is called.
@@ -198,6 +217,8 @@ func (s *Server) authorize(req *carrierv1.PodPort, client pki.ID) (*workload.Pod
 func (s *Server) findPod(grant []byte, client pki.ID, use string, permits func(ticket.PodGrant) bool) (*workload.Pod, error) {
 	g, err := ticket.VerifyPodGrant(s.cfg.GrantKeys(), grant, time.Now())
 	switch {
+	case errors.Is(err, ticket.ErrExpired) && !s.cfg.IsServing():
+		return nil, lease.ErrExpired // no clock is to blame: nobody renews grants
 	case errors.Is(err, ticket.ErrExpired):
 		return nil, err
 	case err != nil:

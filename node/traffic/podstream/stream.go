@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"trivet/internal/auth/ticket"
+	"trivet/node/lease"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -29,12 +30,17 @@ type podRequest struct {
 func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 	req := st.Request().GetPod()
 	verb := carrier.VerbOf(req)
-	allowsVerb := func(g ticket.PodGrant) bool { return verb == "" || slices.Contains(g.Verbs, verb) }
+	var granted []string
+	allowsVerb := func(g ticket.PodGrant) bool {
+		granted = g.Verbs
+		return verb == "" || slices.Contains(granted, verb)
+	}
 	pod, err := s.findPod(req.GetGrant(), st.Peer().ID, "the permission "+verb, allowsVerb)
 	if err != nil {
 		return err
 	}
 	if verb == "" {
+		s.keepLeases(st, pod, granted)
 		st.Accept()
 		return st.Close()
 	}
@@ -69,9 +75,20 @@ func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 	return s.newUnsupportedError()
 }
 
+// keepLeases has the manager go on confirming the verbs of a client that only probes its pod. An idle
+// session then has its leases when the servers lose their quorum.
+func (s *Server) keepLeases(st *carrier.Stream, pod *workload.Pod, verbs []string) {
+	for _, verb := range verbs {
+		// A stream that needs the verb gets the error.
+		if release, err := s.cfg.Leases.Hold(newAccess(st, pod.Namespace, pod.Workload, verb), func(error) {}); err == nil {
+			release()
+		}
+	}
+}
+
 // admit asks the manager to authorize st.
 func (s *Server) admit(ctx context.Context, st *carrier.Stream, pod *workload.Pod) (podRequest, error) {
-	resp, err := s.askManager(ctx, st, st.Request().GetPod(), nil)
+	resp, err := s.askManager(ctx, st, pod, st.Request().GetPod(), nil)
 	if err != nil {
 		return podRequest{}, err
 	}
@@ -83,15 +100,19 @@ func (s *Server) admit(ctx context.Context, st *carrier.Stream, pod *workload.Po
 	return podRequest{st, pod, resp}, nil
 }
 
-// askManager asks the manager to admit req, which came from st.
+// askManager asks the manager to admit req, which came from st and is for pod.
 func (s *Server) askManager(
-	ctx context.Context, st *carrier.Stream, req *carrierv1.PodStream, names []string,
+	ctx context.Context, st *carrier.Stream, pod *workload.Pod, req *carrierv1.PodStream, names []string,
 ) (*carrierv1.AdmitPodStreamResponse, error) {
 	if err := s.admissions.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
 	defer s.admissions.Release(1)
-	return s.cfg.Manager.AdmitPodStream(ctx, &carrierv1.AdmitPodStreamRequest{Stream: req, User: userOf(st), Names: names})
+	resp, err := s.cfg.Manager.AdmitPodStream(ctx, &carrierv1.AdmitPodStreamRequest{Stream: req, User: userOf(st), Names: names})
+	if resp.GetProvisional() && !s.cfg.Leases.WasConfirmed(newAccess(st, pod.Namespace, pod.Workload, carrier.VerbOf(req))) {
+		return nil, lease.ErrUnconfirmed
+	}
+	return resp, err
 }
 
 // reply sends data and closes st. It waits for a slow client until ctx is done.

@@ -33,7 +33,7 @@ func startNode(t *testing.T, manager carriersvc.CarriersClient) (*carrier.Client
 	set := workload.NewSet([]*workload.Workload{{Namespace: "shop", Name: "web", Pods: []*workload.Pod{pod}}})
 	s := New(Config{
 		Node: "a", GrantKeys: func() [][]byte { return [][]byte{key} }, Workloads: func() (*workload.Set, <-chan struct{}) { return set, nil },
-		Manager: manager, Leases: lease.New(nil, logger), Registry: prometheus.NewRegistry(), Logger: logger,
+		Manager: manager, Leases: lease.New(nil, logger), Registry: prometheus.NewRegistry(), Logger: logger, IsServing: func() bool { return false },
 	})
 	policy := pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient, pki.RoleNode}}
 	node := carrier.NewNode(carrier.NodeConfig{Config: carrier.Config{
@@ -140,5 +140,26 @@ func TestRequestOfNewerClientIsAnError(t *testing.T) {
 				t.Errorf("WaitAccepted() = %v, want %q", err, tt.want)
 			}
 		})
+	}
+}
+
+// A leaderlessManager admits every stream provisionally.
+type leaderlessManager struct{ carriersvc.CarriersClient }
+
+func (leaderlessManager) AdmitPodStream(context.Context, *carrierv1.AdmitPodStreamRequest, ...grpc.CallOption) (*carrierv1.AdmitPodStreamResponse, error) {
+	return &carrierv1.AdmitPodStreamResponse{Provisional: true}, nil
+}
+
+func TestRefusalsWithoutQuorumNameIt(t *testing.T) {
+	client, grant := startNode(t, leaderlessManager{})
+	expired := ticket.MintPodGrant([]byte("key"), ticket.PodGrant{Expires: time.Now().Add(-time.Hour)})
+	for want, grant := range map[string][]byte{"NO_LEADER: new access with a quorum": grant, "POD_ACCESS_REVOKED: with a quorum": expired} {
+		st, err := client.Open(t.Context(), &carrierv1.Open{Target: &carrierv1.Open_Pod{Pod: readEnvironment(grant)}})
+		if err == nil {
+			err = st.WaitAccepted(t.Context())
+		}
+		if !errtest.Is(err, want) {
+			t.Errorf("error = %v, want %s", err, want)
+		}
 	}
 }

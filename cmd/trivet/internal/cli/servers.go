@@ -178,12 +178,16 @@ func dialServer(ctx context.Context, c client.Context, address string) (Server, 
 		return Server{Address: address, Err: err}, nil
 	}
 	s := Server{Address: address}
+	var refusal error
 	err = pool.Do(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 		s.Conn, s.API = conn, operatorsvc.NewOperatorClient(conn)
 		s.Status, err = s.API.Status(ctx, &operatorv1.StatusRequest{})
+		if errs.Reason(err) == "NO_LEADER" {
+			refusal, err = err, nil // that is the server's status, and no reason to ask again
+		}
 		return err
 	})
-	if err != nil {
+	if err = cmp.Or(err, refusal); err != nil {
 		pool.Close()
 		return Server{Address: address, Err: err}, nil
 	}

@@ -3370,7 +3370,12 @@ type HoldAccessResponse struct {
 	// The first decision about each access and every change of one, by ID.
 	Decisions map[uint64]*AccessDecision `protobuf:"bytes,1,rep,name=decisions,proto3" json:"decisions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether all decisions sent so far have just been checked again.
-	Confirmed     bool `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	Confirmed bool `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// The accesses that the last state of a server without a leader allows, by ID. This
+	// neither renews a lease nor replaces another decision.
+	Provisional map[uint64]*AccessDecision `protobuf:"bytes,3,rep,name=provisional,proto3" json:"provisional,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// With provisional, the time since that state was known to be current, in nanoseconds.
+	Staleness     int64 `protobuf:"varint,4,opt,name=staleness,proto3" json:"staleness,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3417,6 +3422,20 @@ func (x *HoldAccessResponse) GetConfirmed() bool {
 		return x.Confirmed
 	}
 	return false
+}
+
+func (x *HoldAccessResponse) GetProvisional() map[uint64]*AccessDecision {
+	if x != nil {
+		return x.Provisional
+	}
+	return nil
+}
+
+func (x *HoldAccessResponse) GetStaleness() int64 {
+	if x != nil {
+		return x.Staleness
+	}
+	return 0
 }
 
 // AccessDecision is empty if the server cannot decide for now.
@@ -3563,8 +3582,11 @@ type AdmitPodStreamResponse struct {
 	ExcludedVariables []string `protobuf:"bytes,5,rep,name=excluded_variables,json=excludedVariables,proto3" json:"excluded_variables,omitempty"`
 	// For an environment, the patterns of the variables that a policy withholds.
 	WithheldVariables []string `protobuf:"bytes,6,rep,name=withheld_variables,json=withheldVariables,proto3" json:"withheld_variables,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Set if the server has no leader, and may have missed a denial. The node then serves
+	// the stream only if it holds a confirmed lease on the user's access to the pod.
+	Provisional   bool `protobuf:"varint,7,opt,name=provisional,proto3" json:"provisional,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AdmitPodStreamResponse) Reset() {
@@ -3637,6 +3659,13 @@ func (x *AdmitPodStreamResponse) GetWithheldVariables() []string {
 		return x.WithheldVariables
 	}
 	return nil
+}
+
+func (x *AdmitPodStreamResponse) GetProvisional() bool {
+	if x != nil {
+		return x.Provisional
+	}
+	return false
 }
 
 var File_trivet_carrier_v1_carrier_proto protoreflect.FileDescriptor
@@ -3888,11 +3917,16 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"namespaces\x18\x01 \x03(\tR\n" +
 	"namespaces\x12\x1c\n" +
 	"\tworkloads\x18\x02 \x03(\tR\tworkloads\x12\x14\n" +
-	"\x05allow\x18\x03 \x01(\bR\x05allow\"\xe7\x01\n" +
+	"\x05allow\x18\x03 \x01(\bR\x05allow\"\xc2\x03\n" +
 	"\x12HoldAccessResponse\x12R\n" +
 	"\tdecisions\x18\x01 \x03(\v24.trivet.carrier.v1.HoldAccessResponse.DecisionsEntryR\tdecisions\x12\x1c\n" +
-	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\x1a_\n" +
+	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\x12X\n" +
+	"\vprovisional\x18\x03 \x03(\v26.trivet.carrier.v1.HoldAccessResponse.ProvisionalEntryR\vprovisional\x12\x1c\n" +
+	"\tstaleness\x18\x04 \x01(\x03R\tstaleness\x1a_\n" +
 	"\x0eDecisionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x127\n" +
+	"\x05value\x18\x02 \x01(\v2!.trivet.carrier.v1.AccessDecisionR\x05value:\x028\x01\x1aa\n" +
+	"\x10ProvisionalEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x127\n" +
 	"\x05value\x18\x02 \x01(\v2!.trivet.carrier.v1.AccessDecisionR\x05value:\x028\x01\"\x8b\x01\n" +
 	"\x0eAccessDecision\x12\x18\n" +
@@ -3902,14 +3936,15 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x15AdmitPodStreamRequest\x124\n" +
 	"\x06stream\x18\x01 \x01(\v2\x1c.trivet.carrier.v1.PodStreamR\x06stream\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x14\n" +
-	"\x05names\x18\x03 \x03(\tR\x05names\"\x96\x02\n" +
+	"\x05names\x18\x03 \x03(\tR\x05names\"\xb8\x02\n" +
 	"\x16AdmitPodStreamResponse\x12=\n" +
 	"\vdestination\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\vdestination\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\x12\x1c\n" +
 	"\taddresses\x18\x03 \x03(\tR\taddresses\x12+\n" +
 	"\x04spec\x18\x04 \x01(\v2\x17.trivet.node.v1.PodSpecR\x04spec\x12-\n" +
 	"\x12excluded_variables\x18\x05 \x03(\tR\x11excludedVariables\x12-\n" +
-	"\x12withheld_variables\x18\x06 \x03(\tR\x11withheldVariables*p\n" +
+	"\x12withheld_variables\x18\x06 \x03(\tR\x11withheldVariables\x12 \n" +
+	"\vprovisional\x18\a \x01(\bR\vprovisional*p\n" +
 	"\aService\x12\x17\n" +
 	"\x13SERVICE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSERVICE_TUNNEL\x10\x01\x12\x11\n" +
@@ -3930,7 +3965,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(Caught_Ending)(0),              // 1: trivet.carrier.v1.Caught.Ending
@@ -3984,8 +4019,9 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	nil,                             // 49: trivet.carrier.v1.GrantedPod.PortsEntry
 	nil,                             // 50: trivet.carrier.v1.HoldAccessRequest.AddedEntry
 	nil,                             // 51: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	(*v1.VolumeMount)(nil),          // 52: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 53: trivet.node.v1.PodSpec
+	nil,                             // 52: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
+	(*v1.VolumeMount)(nil),          // 53: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 54: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
@@ -4013,7 +4049,7 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	21, // 22: trivet.carrier.v1.PodStream.round_trips:type_name -> trivet.carrier.v1.PodRoundTrips
 	47, // 23: trivet.carrier.v1.PodRoundTrips.by_port:type_name -> trivet.carrier.v1.PodRoundTrips.ByPortEntry
 	23, // 24: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	52, // 25: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	53, // 25: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
 	25, // 26: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
 	27, // 27: trivet.carrier.v1.ContainerInfo.sidecar_ports:type_name -> trivet.carrier.v1.SidecarPort
 	28, // 28: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
@@ -4031,19 +4067,21 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	28, // 40: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
 	42, // 41: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
 	51, // 42: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	37, // 43: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	41, // 44: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
-	19, // 45: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	28, // 46: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	53, // 47: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	37, // 48: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	40, // 49: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	44, // 50: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	52, // 43: trivet.carrier.v1.HoldAccessResponse.provisional:type_name -> trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
+	37, // 44: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	41, // 45: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	19, // 46: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	28, // 47: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	54, // 48: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	37, // 49: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	40, // 50: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	44, // 51: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	44, // 52: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	53, // [53:53] is the sub-list for method output_type
+	53, // [53:53] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -4082,7 +4120,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -152,7 +152,10 @@ type StatusResponse struct {
 	// Increases with each restore or recovery.
 	RestoreEpoch uint64 `protobuf:"varint,14,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
 	// The latest elections that the responding server has seen since it started, oldest first.
-	Elections     []*Election `protobuf:"bytes,15,rep,name=elections,proto3" json:"elections,omitempty"`
+	Elections []*Election `protobuf:"bytes,15,rep,name=elections,proto3" json:"elections,omitempty"`
+	// Set if the responding server has restarted and needs a leader to restore its state. The
+	// numbers of objects are then not known, and unset.
+	StateUnknown  bool `protobuf:"varint,16,opt,name=state_unknown,json=stateUnknown,proto3" json:"state_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,6 +293,13 @@ func (x *StatusResponse) GetElections() []*Election {
 		return x.Elections
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetStateUnknown() bool {
+	if x != nil {
+		return x.StateUnknown
+	}
+	return false
 }
 
 // Election is the start of a term that had a leader.
@@ -1824,8 +1834,10 @@ type Node struct {
 	Drain *NodeDrain `protobuf:"bytes,13,opt,name=drain,proto3" json:"drain,omitempty"`
 	// Set if the node is an upstream Tricorder agent.
 	UpstreamAgent *UpstreamAgent `protobuf:"bytes,14,opt,name=upstream_agent,json=upstreamAgent,proto3" json:"upstream_agent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Set if connected is false only because nodes cannot register without a leader.
+	ConnectionUnknown bool `protobuf:"varint,15,opt,name=connection_unknown,json=connectionUnknown,proto3" json:"connection_unknown,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -1954,6 +1966,13 @@ func (x *Node) GetUpstreamAgent() *UpstreamAgent {
 		return x.UpstreamAgent
 	}
 	return nil
+}
+
+func (x *Node) GetConnectionUnknown() bool {
+	if x != nil {
+		return x.ConnectionUnknown
+	}
+	return false
 }
 
 // UpstreamAgent describes an upstream Tricorder agent.
@@ -3119,7 +3138,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x04Page\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\rR\x04size\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\tR\x05token\"\x0f\n" +
-	"\rStatusRequest\"\xdc\x03\n" +
+	"\rStatusRequest\"\x81\x04\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -3139,7 +3158,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\tworkloads\x18\f \x01(\rR\tworkloads\x12\x14\n" +
 	"\x05ready\x18\r \x01(\bR\x05ready\x12#\n" +
 	"\rrestore_epoch\x18\x0e \x01(\x04R\frestoreEpoch\x12:\n" +
-	"\telections\x18\x0f \x03(\v2\x1c.trivet.operator.v1.ElectionR\telections\"f\n" +
+	"\telections\x18\x0f \x03(\v2\x1c.trivet.operator.v1.ElectionR\telections\x12#\n" +
+	"\rstate_unknown\x18\x10 \x01(\bR\fstateUnknown\"f\n" +
 	"\bElection\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12.\n" +
@@ -3269,7 +3289,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"start_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
 	"\bend_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x18\n" +
-	"\amodules\x18\x04 \x03(\tR\amodules\"\xf7\x04\n" +
+	"\amodules\x18\x04 \x03(\tR\amodules\"\xa6\x05\n" +
 	"\x04Node\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12#\n" +
@@ -3286,7 +3306,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x0fcarrier_address\x18\v \x01(\tR\x0ecarrierAddress\x12\x18\n" +
 	"\amodules\x18\f \x01(\bR\amodules\x123\n" +
 	"\x05drain\x18\r \x01(\v2\x1d.trivet.operator.v1.NodeDrainR\x05drain\x12H\n" +
-	"\x0eupstream_agent\x18\x0e \x01(\v2!.trivet.operator.v1.UpstreamAgentR\rupstreamAgent\x1aB\n" +
+	"\x0eupstream_agent\x18\x0e \x01(\v2!.trivet.operator.v1.UpstreamAgentR\rupstreamAgent\x12-\n" +
+	"\x12connection_unknown\x18\x0f \x01(\bR\x11connectionUnknown\x1aB\n" +
 	"\x14MissingFeaturesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"h\n" +

@@ -64,8 +64,14 @@ func Diagnose(ctx context.Context, c client.Context, servers *cli.Servers) []Fin
 			continue
 		}
 		f := describeError(s.Address, "address", s.Err)
-		if best.Err == nil {
+		switch {
+		case best.Err == nil:
 			f.Level = "warning" // the membership decides whether a server is missing
+		case errs.Reason(s.Err) == "NO_LEADER":
+			// This explains the other addresses, so it comes first.
+			f.Kind, f.Target, f.Check = "cluster", "cluster", "leader"
+			findings = slices.Insert(findings, 0, f)
+			continue
 		}
 		findings = append(findings, f)
 	}

@@ -39,7 +39,7 @@ type statusView struct {
 	Leader     string             `json:"leader"`
 	Term       uint64             `json:"term"`
 	Revision   uint64             `json:"revision"`
-	Counts     countsView         `json:"counts"`
+	Counts     *countsView        `json:"counts"` // nil if not known
 	Servers    []serverView       `json:"servers"`
 	Nodes      []nodeview.View    `json:"nodes"`
 	Problems   []doctor.Finding   `json:"problems"`
@@ -71,6 +71,8 @@ type serverView struct {
 	Revision  uint64 `json:"revision,omitempty"`
 	Error     string `json:"error,omitempty"`
 	Problem   string `json:"problem,omitempty"`
+
+	hasLeader bool // the cluster has one
 }
 
 // NewCommand returns the "trivet status" command.
@@ -169,10 +171,6 @@ func collectStatus(ctx context.Context, a *cli.App) (statusView, error) {
 	v := statusView{
 		Context: c.Name, Kubernetes: c.Kubernetes, ClusterID: st.GetClusterId(), Ready: st.GetReady(), Leader: st.GetLeader(),
 		Term: st.GetTerm(), Revision: st.GetRevision(),
-		Counts: countsView{
-			Agents: st.GetAgents(), Clients: st.GetClients(), Intercepts: st.GetIntercepts(),
-			Nodes: st.GetNodes(), Workloads: st.GetWorkloads(),
-		},
 		Servers: joinServers(servers.List, st),
 	}
 	v.Problems = slices.DeleteFunc(doctor.Diagnose(ctx, c, servers), func(f doctor.Finding) bool { return !f.IsProblem() })
@@ -181,6 +179,12 @@ func collectStatus(ctx context.Context, a *cli.App) (statusView, error) {
 	v.user, err = a.Identity(ctx)
 	if err != nil {
 		return v, err
+	}
+	if st.GetStateUnknown() {
+		return v, nil // a problem says so
+	}
+	v.Counts = &countsView{
+		Agents: st.GetAgents(), Clients: st.GetClients(), Intercepts: st.GetIntercepts(), Nodes: st.GetNodes(), Workloads: st.GetWorkloads(),
 	}
 	nodes, _, nodesErr := listing.Nodes(ctx, best.API)
 	v.Intercepts, err = listIntercepts(ctx, best.API, "")
@@ -203,6 +207,10 @@ func collectStatus(ctx context.Context, a *cli.App) (statusView, error) {
 // allFailed combines the probes' errors, returning a single one if they have the
 // same reason and remedy.
 func allFailed(probes []cli.Server) error {
+	// A server that runs knows more than the errors of those that are down.
+	if i := slices.IndexFunc(probes, func(p cli.Server) bool { return errs.Reason(p.Err) == "NO_LEADER" }); i >= 0 {
+		return probes[i].Err
+	}
 	first := errs.From(probes[0].Err)
 	differs := func(p cli.Server) bool {
 		e := errs.From(p.Err)
@@ -226,7 +234,7 @@ func joinServers(probes []cli.Server, st *operatorv1.StatusResponse) []serverVie
 	out := []serverView{}
 	listed := map[string]bool{}
 	for _, p := range probes {
-		v := serverView{Address: p.Address, Reachable: p.Err == nil}
+		v := serverView{Address: p.Address, Reachable: p.Err == nil, hasLeader: st.GetLeader() != ""}
 		var known *operatorv1.Server
 		if p.Err == nil {
 			v.Name, v.Version = p.Status.GetServer(), p.Status.GetVersion()
@@ -250,7 +258,7 @@ func joinServers(probes []cli.Server, st *operatorv1.StatusResponse) []serverVie
 			out = append(out, serverView{
 				Name: s.GetName(), Address: s.GetAddress(), Leader: s.GetLeader(), Voter: s.GetVoter(),
 				Reachable: s.GetReachable(), Ready: s.GetReachable() && s.GetProblem() == "", Problem: s.GetProblem(),
-				Version: s.GetVersion(), Revision: s.GetRevision(),
+				Version: s.GetVersion(), Revision: s.GetRevision(), hasLeader: st.GetLeader() != "",
 			})
 		}
 	}
@@ -335,6 +343,8 @@ func (s serverView) role() string {
 		return "leader"
 	case !s.Ready && (s.Reachable || s.Problem != ""):
 		return "not ready"
+	case s.Voter && !s.hasLeader:
+		return "" // not known
 	case s.Voter:
 		return "follower"
 	}

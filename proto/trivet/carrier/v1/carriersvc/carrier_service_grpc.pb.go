@@ -39,8 +39,8 @@ type CarriersClient interface {
 	// request for any service but SERVICE_TUNNEL is recorded in the audit log.
 	//
 	// It fails with PERMISSION_DENIED if the caller's role may not use the service,
-	// with NOT_FOUND for an unknown node, and with UNAVAILABLE if the
-	// server has lost contact with the leader.
+	// with NOT_FOUND for an unknown node, and with UNAVAILABLE while the
+	// server catches up with a leader, or has had none for the access lease.
 	GetRelayTickets(ctx context.Context, in *v1.GetRelayTicketsRequest, opts ...grpc.CallOption) (*v1.GetRelayTicketsResponse, error)
 	// OfferService makes a service of the calling node reachable through this server's
 	// relay. Each response but the first asks the node to open one connection to the
@@ -62,7 +62,8 @@ type CarriersClient interface {
 	AdmitPodStream(ctx context.Context, in *v1.AdmitPodStreamRequest, opts ...grpc.CallOption) (*v1.AdmitPodStreamResponse, error)
 	// HoldAccess tells a node when connections must end. The server checks each access
 	// when it arrives, after changes that may affect it, and every second. It is silent
-	// while the stream has no accesses, and fails with UNAVAILABLE without a leader.
+	// while the stream has no accesses, and fails with UNAVAILABLE without a leader,
+	// after it has sent its provisional decisions.
 	HoldAccess(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.HoldAccessRequest, v1.HoldAccessResponse], error)
 }
 
@@ -175,8 +176,8 @@ type CarriersServer interface {
 	// request for any service but SERVICE_TUNNEL is recorded in the audit log.
 	//
 	// It fails with PERMISSION_DENIED if the caller's role may not use the service,
-	// with NOT_FOUND for an unknown node, and with UNAVAILABLE if the
-	// server has lost contact with the leader.
+	// with NOT_FOUND for an unknown node, and with UNAVAILABLE while the
+	// server catches up with a leader, or has had none for the access lease.
 	GetRelayTickets(context.Context, *v1.GetRelayTicketsRequest) (*v1.GetRelayTicketsResponse, error)
 	// OfferService makes a service of the calling node reachable through this server's
 	// relay. Each response but the first asks the node to open one connection to the
@@ -198,7 +199,8 @@ type CarriersServer interface {
 	AdmitPodStream(context.Context, *v1.AdmitPodStreamRequest) (*v1.AdmitPodStreamResponse, error)
 	// HoldAccess tells a node when connections must end. The server checks each access
 	// when it arrives, after changes that may affect it, and every second. It is silent
-	// while the stream has no accesses, and fails with UNAVAILABLE without a leader.
+	// while the stream has no accesses, and fails with UNAVAILABLE without a leader,
+	// after it has sent its provisional decisions.
 	HoldAccess(grpc.BidiStreamingServer[v1.HoldAccessRequest, v1.HoldAccessResponse]) error
 	mustEmbedUnimplementedCarriersServer()
 }

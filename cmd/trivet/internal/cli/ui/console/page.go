@@ -162,6 +162,9 @@ func (r *Request) Command(args ...string) string {
 	return "trivet " + strings.Join(render.Map(slices.Concat(args, r.server.cfg.ClusterArgs), errs.ShellQuote), " ")
 }
 
+// IsOutage reports whether no server is ready, so that a page shows at most the last known state.
+func (r *Request) IsOutage() bool { return r.Pool != nil && !r.Pool.IsServing() }
+
 // Can reports whether the user has one of roles, or roles is empty.
 func (r *Request) Can(roles ...client.Role) bool {
 	return len(roles) == 0 || slices.Contains(roles, client.Role(r.Identity.Role))

@@ -57,7 +57,7 @@ func listNodeNames(r *console.Request) (names []string) {
 	defer cancel()
 	nodes, _, _ := listing.Nodes(ctx, newAPI(r))
 	for _, n := range nodes {
-		if n.GetConnected() && n.GetUpstreamAgent() == nil {
+		if mayAnswer := n.GetConnected() || n.GetConnectionUnknown(); mayAnswer && n.GetUpstreamAgent() == nil {
 			names = append(names, n.GetName())
 		}
 	}

@@ -24,6 +24,9 @@ type nodesView struct {
 func loadNodes(r *console.Request) (any, error) {
 	nodes, _, err := listing.Nodes(r.Context(), newAPI(r))
 	v := nodesView{Total: len(nodes), Counts: map[string]int{"connected": 0, "disconnected": 0, "drained": 0, "draining": 0}}
+	if slices.ContainsFunc(nodes, (*operatorv1.Node).GetConnectionUnknown) {
+		clear(v.Counts) // no state is known to have no nodes
+	}
 	for _, n := range nodes {
 		v.Counts[describeNode(n).Text]++
 	}
@@ -40,6 +43,8 @@ func describeNode(n *operatorv1.Node) badge {
 	switch {
 	case n.GetUpstreamAgent().GetState() == deployer.AgentState_TERMINATED:
 		return badge{"terminated", ""}
+	case n.GetConnectionUnknown():
+		return badge{"not known", "warn"}
 	case !n.GetConnected():
 		return badge{"disconnected", "bad"}
 	case n.GetDrain() != nil:
