@@ -86,7 +86,7 @@ func TestSessionOutlivesQuorum(t *testing.T) {
 		t.Errorf("debug logs: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
 	// The last server may have missed a denial, so it starts nothing new.
-	c.Trivet(t, harness.OperatorContext, "run", harness.Workload, "--timeout", "3s", "--", "true").
+	c.Trivet(t, harness.OperatorContext, "run", harness.Workload, "--", "true").
 		WantFailure(t, 6, "cannot confirm new access with a quorum", "majority of the servers")
 
 	program.await(t, "the servers have no quorum")
