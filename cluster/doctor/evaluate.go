@@ -82,7 +82,8 @@ func (f *facts) evaluate(client *Client) findings {
 	f.addKubernetesHints(out)
 	if f.stateUnknown {
 		out.aboutCluster().add("state", unknown, "repair the servers first",
-			"nodes, intercepts, modules and certificates are not known: %s has had no leader since it started", f.local.GetServer().GetName())
+			"nodes, intercepts, modules and certificates are not known: %s has had no leader since it started",
+			f.local.GetServer().GetName())
 		return out
 	}
 	f.checkNodes(&out, client)

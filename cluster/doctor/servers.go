@@ -283,10 +283,13 @@ func (f *facts) addLocalChecks(sub subject, h *peerv1.HealthResponse, client *Cl
 		}
 	}
 	if h.GetProblem() != "" && !explained {
-		hint := "see the server's log"
-		if h.GetLeader() == "" {
-			hint = "see the check leader"
-		}
-		sub.add("ready", critical, hint, "%s", h.GetProblem())
+		sub.add("ready", critical, suggestReadyRepair(h), "%s", h.GetProblem())
 	}
+}
+
+func suggestReadyRepair(h *peerv1.HealthResponse) string {
+	if h.GetLeader() == "" {
+		return "see the check leader"
+	}
+	return "see the server's log"
 }

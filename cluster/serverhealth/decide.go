@@ -105,8 +105,7 @@ func Decide(v View) Decision {
 	d.Serve = works && canForward && !v.DiskFailed && !v.hasStalledAlone(v.Facts)
 	d.Ready = follows && !v.CutOff && v.CaughtUp && !v.DiskFailed && v.PendingWrite < unreadyAfter*v.Timeout
 	d.RenewLeases = follows && v.CaughtUp
-	isSound := !v.Diverged && !v.Excluded && v.ClockSkew <= maxServingSkew
-	d.UseLastState = isSound && !d.Serve && (v.Halted || v.CutOff || !v.hasLeader())
+	d.UseLastState = !d.Serve && v.isStranded()
 	d.Disconnect = v.Leaderless > isolationTimeout || (v.CutOff && v.Leaderless > cutOffTimeout)
 
 	v.decideLeadership(&d)
@@ -165,6 +164,12 @@ func (v View) diagnose() (health.State, string) {
 // IsHalted reports whether the server must neither serve nor lead.
 func (f Facts) IsHalted() bool {
 	return f.Halted || f.Diverged || f.Excluded || f.ClockSkew > maxServingSkew
+}
+
+// isStranded reports whether the server's state is sound, but no leader keeps it current.
+func (v View) isStranded() bool {
+	isSound := !v.Diverged && !v.Excluded && v.ClockSkew <= maxServingSkew
+	return isSound && (v.Halted || v.CutOff || !v.hasLeader())
 }
 
 func (v View) hasLeader() bool { return v.Leader != "" && v.Silence < contactTimeout }

@@ -115,7 +115,7 @@ func TestSessionOutlivesQuorum(t *testing.T) {
 	wait.For(t, waitTimeout, "the program answers with a quorum", func() error { return wantAnswer("db") })
 }
 
-// TestPodsOfLostNodeAreNotReady discards the node of a workload's first pod.
+// TestPodsOfLostNodeAreNotReady drains and discards the node of a workload's first pod.
 func TestPodsOfLostNodeAreNotReady(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
@@ -128,11 +128,15 @@ func TestPodsOfLostNodeAreNotReady(t *testing.T) {
 		wait.Until(t, want+" pods are ready", func() bool { return strings.Contains(c.MustRun(t, "list").Out, want) })
 	}
 	awaitReady("2/2")
+	c.MustRun(t, "admin", "node", "drain", "a-old")
 	requireNoError(t, old.Kill())
 	awaitReady("1/2")
 
 	r := c.MustRun(t, "run", harness.Workload, "-p", strconv.Itoa(harness.FreePort(t))+":"+harness.PortName, "--", "true")
 	if !strings.Contains(r.Err, "pod web-0") || !strings.Contains(r.Err, c.V4.Addr().String()) || strings.Contains(r.Err, deadIP) {
 		t.Errorf("run does not use and suggest the pod that runs:\n%s", r.Err)
+	}
+	if strings.Contains(r.Err, "no tunnel") {
+		t.Errorf("run has waited for the drained node:\n%s", r.Err)
 	}
 }

@@ -46,13 +46,11 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	if wanted := req.GetRows().GetNamespace(); wanted != "" {
 		isWanted = func(namespace string) bool { return namespace == wanted }
 	}
-	leaderless := s.isLeaderless()
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision(), RemovedNodes: s.listRemovedNodes(root, req, isWanted)}
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
-			n.Connected = s.isConnected(row.GetName())
-			n.ConnectionUnknown = leaderless && !n.Connected
+			s.fillConnection(n)
 			if agent := row.GetUpstreamAgent(); agent != nil {
 				n.UpstreamAgent = toUpstreamAgent(agent, n.Connected)
 			} else {
@@ -88,7 +86,7 @@ func (s *Service) listRowNodes(
 	isWanted := func(namespace string) bool {
 		return cmp.Or(wanted, namespace) == namespace && view.ShowsSome(v, namespace)
 	}
-	hasPods, leaderless := false, s.isLeaderless()
+	hasPods := false
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision(), RemovedNodes: s.listRemovedNodes(root, req, isWanted)}
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
@@ -97,8 +95,8 @@ func (s *Service) listRowNodes(
 				return nil, false
 			}
 			hasPods = true
-			n := &operatorv1.Node{Name: name, Connected: s.isConnected(name), Modules: true}
-			n.ConnectionUnknown = leaderless && !n.Connected
+			n := &operatorv1.Node{Name: name, Modules: true}
+			s.fillConnection(n)
 			return n, row.GetModules() || s.hasModules(root, name)
 		})
 	switch {
@@ -227,6 +225,12 @@ func (s *Service) awaitNodes(ctx context.Context, nodes []string, revision uint6
 // isConnected reports whether any server holds a node's control stream.
 func (s *Service) isConnected(node string) bool {
 	return len(s.cfg.View.Servers(actors.ControlStreamID(node))) > 0
+}
+
+// fillConnection sets the fields of n that say whether it is connected.
+func (s *Service) fillConnection(n *operatorv1.Node) {
+	n.Connected = s.isConnected(n.GetName())
+	n.ConnectionUnknown = !n.GetConnected() && s.isLeaderless()
 }
 
 // isLeaderless reports whether isConnected can be false for a healthy node, whose control stream begins with a write.

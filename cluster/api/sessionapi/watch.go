@@ -198,10 +198,16 @@ func (w *watch) observe(batch fsm.Batch) bool {
 			w.renewAt = time.Time{}
 			changed = changed || len(w.peers) > 0
 		case *commandv1.NodeRow:
-			changed = changed || slices.ContainsFunc(w.peers, func(p peer) bool { return p.name == row.GetName() })
+			changed = changed || w.mayChangePeers(e)
 		}
 	}
 	return changed
+}
+
+// mayChangePeers reports whether e, which is about a node, can change the session's tickets.
+func (w *watch) mayChangePeers(e fsm.Event) bool {
+	before, _ := e.Old.(*commandv1.NodeRow)
+	return before.GetDrain().GetComplete() || slices.ContainsFunc(w.peers, func(p peer) bool { return p.name == e.Key })
 }
 
 // covers reports whether the previous state has an intercept of a workload.
@@ -314,7 +320,8 @@ func listPeers(root *fsm.Root, rows []*commandv1.InterceptRow) (peers []peer, co
 		}
 		seen[workload] = true
 		for _, pod := range workload.GetPods() {
-			if pod.GetNode() != "" {
+			// A drained node intercepts nothing, and the client would wait for one that has been switched off.
+			if node, _ := root.Node(pod.GetNode()); pod.GetNode() != "" && !node.GetDrain().GetComplete() {
 				nodes[pod.GetNode()] = true
 			}
 		}

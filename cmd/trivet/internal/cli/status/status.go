@@ -184,7 +184,8 @@ func collectStatus(ctx context.Context, a *cli.App) (statusView, error) {
 		return v, nil // a problem says so
 	}
 	v.Counts = &countsView{
-		Agents: st.GetAgents(), Clients: st.GetClients(), Intercepts: st.GetIntercepts(), Nodes: st.GetNodes(), Workloads: st.GetWorkloads(),
+		Agents: st.GetAgents(), Clients: st.GetClients(), Intercepts: st.GetIntercepts(),
+		Nodes: st.GetNodes(), Workloads: st.GetWorkloads(),
 	}
 	nodes, _, nodesErr := listing.Nodes(ctx, best.API)
 	v.Intercepts, err = listIntercepts(ctx, best.API, "")
