@@ -135,7 +135,7 @@ func addExpiredContext(t *testing.T, c *harness.Cluster) {
 	dir := filepath.Join(c.Dir, "expired")
 	if _, err := provision.Init(provision.Options{
 		Dir: dir, Cluster: devenv.ClusterName, Clients: []string{"sleeper"}, TTL: time.Minute,
-	}, time.Now().Add(-time.Hour-pki.RefreshWindow(pki.RoleClient))); err != nil {
+	}, time.Now().Add(-time.Hour-pki.RefreshWindow)); err != nil {
 		t.Fatal(err)
 	}
 	c.AddContext(t, "expired", filepath.Join(dir, provision.ClientsDir, "sleeper"))

@@ -132,8 +132,8 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, previous *x509.Cer
 		return nil, errs.Errorf(codes.PermissionDenied, "certificates of Kubernetes users cannot be renewed").
 			WithHint("log in again with your kubeconfig")
 	}
-	if !pki.Renewable(caller.Role) {
-		return nil, errs.Errorf(codes.PermissionDenied, "certificates of role %s cannot be renewed", caller.Role).
+	if caller.Role == pki.RoleDebug || (previous != nil && !pki.Renewable(previous)) {
+		return nil, errs.Errorf(codes.PermissionDenied, "the certificate of %s cannot be renewed: its lifetime is final", caller).
 			WithHint("ask an operator for a token: trivet admin token create --role %s --name %s",
 				caller.Role, errs.ShellQuote(caller.Name))
 	}

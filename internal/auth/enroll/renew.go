@@ -32,7 +32,7 @@ const (
 )
 
 // AutoRenew renews src's certificate whenever it is due, until ctx is done. It
-// never renews a role that is not [pki.Renewable].
+// never renews one that is not [pki.Renewable].
 func AutoRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog.Logger) {
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	jitter := rand.Float64() / jitterDivisor
@@ -64,7 +64,7 @@ func AutoRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slo
 // remaining lifetime.
 func untilDue(src *pki.Source, jitter float64) time.Duration {
 	creds := src.Credentials()
-	if !pki.Renewable(creds.ID.Role) {
+	if !pki.Renewable(creds.Leaf()) {
 		return checkInterval
 	}
 	if src.MustRenew() || src.Now().Before(creds.NotBefore) {
@@ -103,9 +103,9 @@ func Refresh(ctx context.Context, src *pki.Source, d dialer.Dialer, servers []st
 	now := src.Now()
 	invalid := creds.ValidAt(now) != nil
 	switch {
-	case !pki.Renewable(creds.ID.Role), !creds.IsDue(now) && !src.MustRenew():
+	case !pki.Renewable(creds.Leaf()), !creds.IsDue(now) && !src.MustRenew():
 		return nil
-	case now.Sub(creds.NotAfter) > pki.RefreshWindow(creds.ID.Role):
+	case now.Sub(creds.NotAfter) > pki.RefreshWindow:
 		return creds.ValidAt(now)
 	}
 	timeout := refreshTimeout

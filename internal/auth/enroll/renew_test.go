@@ -134,7 +134,7 @@ func TestRefreshWithoutServers(t *testing.T) {
 		if err := Refresh(t.Context(), f.src, dialer.TCP{}, nil, nil); errs.Reason(err) != ReasonNoServer {
 			t.Errorf("Refresh() after expiry = %v, want ReasonNoServer", err)
 		}
-		time.Sleep(pki.RefreshWindow(pki.RoleClient))
+		time.Sleep(pki.RefreshWindow)
 		if err := Refresh(t.Context(), f.src, dialer.TCP{}, nil, nil); errs.Reason(err) != pki.ReasonExpired {
 			t.Errorf("Refresh() after the refresh window = %v, want ReasonExpired", err)
 		}

@@ -22,20 +22,18 @@ const ALPNEnroll = "trivet-enroll/1"
 // RootHashLen is the length in bytes of a RootHash.
 const RootHashLen = 16
 
-// absence is how long a person or a machine may be away: a month, and a weekend at each end.
-const absence = 35 * 24 * time.Hour
+// RefreshWindow is how long after expiry a certificate can still be renewed. A certificate is valid at its last
+// use, so that is the least time for which a person or a machine can be away: a month, and a weekend at each end.
+const RefreshWindow = 35 * 24 * time.Hour
 
-// RefreshWindow returns how long after expiry a certificate can still be renewed. A certificate
-// is valid at its last use, so that is the least time for which its holder can be away.
-func RefreshWindow(role Role) time.Duration {
-	if !Renewable(role) {
-		return 0
-	}
-	return absence
+// finalUnit, as the organizational unit, marks a certificate for which Template.Final was set.
+const finalUnit = "final"
+
+// Renewable reports whether leaf can be renewed.
+func Renewable(leaf *x509.Certificate) bool {
+	id, _ := CertID(leaf)
+	return id.Role != RoleDebug && !slices.Contains(leaf.Subject.OrganizationalUnit, finalUnit)
 }
-
-// Renewable reports whether certificates for role can be renewed.
-func Renewable(role Role) bool { return role != RoleDebug }
 
 // RootHash returns the truncated SHA-256 hash of root's public key info. Reissuing
 // the root with the same key preserves it.
@@ -128,11 +126,11 @@ func verifyRenewing(certs []*x509.Certificate, creds *Credentials, now time.Time
 		return err
 	}
 	at := now
-	if now.After(leaf.NotAfter) && now.Sub(leaf.NotAfter) <= RefreshWindow(id.Role) {
+	if now.After(leaf.NotAfter) && now.Sub(leaf.NotAfter) <= RefreshWindow && Renewable(leaf) {
 		// A leaf never outlives its root, so the whole chain was valid then.
 		at = leaf.NotAfter
 	}
-	if now.Before(leaf.NotBefore) && Renewable(id.Role) {
+	if now.Before(leaf.NotBefore) && Renewable(leaf) {
 		// A clock that was ahead has dated the leaf, and renewal is the only repair.
 		at = leaf.NotBefore
 	}

@@ -51,6 +51,8 @@ type Template struct {
 	// Cutoff, if not nil, is the identity's entry in [Revocations] as the issuer knows it.
 	// A later denial then revokes the certificate regardless of any clock.
 	Cutoff *int64
+	// Final forbids the renewal of the certificate.
+	Final bool
 }
 
 // Issue generates a key and issues a certificate for it.
@@ -171,6 +173,9 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	}
 	if t.Cutoff != nil {
 		tmpl.Subject.SerialNumber = strconv.FormatInt(*t.Cutoff, 10)
+	}
+	if t.Final {
+		tmpl.Subject.OrganizationalUnit = []string{finalUnit}
 	}
 	if t.Attributes != "" {
 		tmpl.Subject.ExtraNames = []pkix.AttributeTypeAndValue{{Type: oidDescription, Value: t.Attributes}}

@@ -32,6 +32,8 @@ type Options struct {
 	Servers, Nodes, Clients, Operators []string
 	// TTL is the lifetime of the leaf certificates, unless the root expires sooner.
 	TTL time.Duration
+	// Final makes TTL final for the clients. The other roles renew, because the cluster would stop without them.
+	Final bool
 }
 
 // Issued describes a credentials directory written by [Init].
@@ -74,7 +76,8 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 			if !needsCredentials(dir, ca, now) {
 				continue
 			}
-			b, err := ca.Issue(pki.Template{ID: id, TTL: min(o.TTL, ca.NotAfter().Sub(now))}, now)
+			final := o.Final && id.Role == pki.RoleClient
+			b, err := ca.Issue(pki.Template{ID: id, TTL: min(o.TTL, ca.NotAfter().Sub(now)), Final: final}, now)
 			if err != nil {
 				return issued, fmt.Errorf("issue %s: %w", id, err)
 			}

@@ -39,6 +39,9 @@ func newInitCmd(a *cli.App) *cobra.Command {
 		Long: `Write a credentials directory (ca.crt, tls.crt, tls.key) for each identity. ROLE
 is server, node, operator or client. No running server is needed.
 
+Certificates are renewed as they are used. If you choose a lifetime with --ttl,
+it is final for clients: their access ends with it.
+
 To add identities later, run the command again. Existing credentials are kept,
 unless they have expired.
 
@@ -46,8 +49,8 @@ If the root certificate has less than a year left and root.key is present, the
 command also renews the root, and replaces the credentials that you name.`,
 		Example: `  trivet admin ca init prod server/server-1 operator/alice --dir pki`,
 		Args:    cobra.MinimumNArgs(1),
-		RunE: func(_ *cobra.Command, args []string) error {
-			o.Cluster = args[0]
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o.Cluster, o.Final = args[0], cmd.Flags().Changed("ttl")
 			for _, id := range args[1:] {
 				role, name, _ := strings.Cut(id, "/")
 				list := names[pki.Role(role)]
@@ -70,11 +73,14 @@ command also renews the root, and replaces the credentials that you name.`,
 				a.Printer().Notef("Kept the existing credentials of %d of these identities. "+
 					"To replace credentials, delete their directory first.", kept)
 			}
+			if o.Final && len(o.Operators) > 0 {
+				a.Printer().Notef("An operator's certificate is renewed beyond --ttl. To end that access, deny the identity.")
+			}
 			return describeRoot(a, dir, before, o.TTL)
 		},
 	}
 	cmd.Flags().StringVar(&o.Dir, "dir", "", "Output `directory` for the CA and credentials")
-	cmd.Flags().DurationVar(&o.TTL, "ttl", defaultLeafTTL, "Certificate lifetime")
+	cmd.Flags().DurationVar(&o.TTL, "ttl", defaultLeafTTL, "Lifetime of the certificates; if you set it, those of clients are not renewed")
 	_ = cmd.MarkFlagRequired("dir")
 	return cmd
 }
