@@ -54,7 +54,8 @@ func (s *Session) run(ctx context.Context) {
 	}
 	report := func(conn *serverpool.Conn, err error) {
 		e := errs.From(err)
-		revoked := e.Reason == ReasonCertRevoked && s.pool.source.IsRevoked()
+		// On Kubernetes, the pool logs in again.
+		revoked := e.Reason == ReasonCertRevoked && s.pool.source.IsRevoked() && s.pool.kubernetes == nil
 		// Reconnecting cannot fix a refused identity, so the intercepts fail instead of waiting.
 		if e.Reason == ReasonDenied || revoked {
 			s.failAll(e)

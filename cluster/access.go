@@ -41,7 +41,7 @@ func (s *Server) hasGrant(id pki.ID, user kubeapi.User) bool {
 // wireLogin lets Kubernetes users log in.
 func (s *Server) wireLogin(svc *services, reviewer *rbac.Reviewer) {
 	signer := login.New(login.Config{
-		Client: s.cfg.Kubernetes.Client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: s.authority.IssueLogin,
+		Client: s.cfg.Kubernetes.Client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: s.issueLogin,
 		IsLeader: s.replica.IsLeader, Audit: s.audit, Logger: s.log.With("component", "login"),
 	})
 	s.tasks = append(s.tasks, func(ctx context.Context) { reviewer.Run(ctx, svc.feeds) }, signer.Run,

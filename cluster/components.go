@@ -148,6 +148,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
 	s.leader = newLeaderRunner(leaderConfig{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
+		HasServed: s.hasServed(),
 		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
 	s.watch = deathwatch.New(deathwatch.Config{
@@ -196,13 +197,12 @@ func (s *Server) wireChecks() {
 		s.checkDisk,
 		s.ports.CheckCapacity,
 		s.checkLogging,
-		s.checkRollback,
 		s.checkSupervision,
 		func() health.Check { return serverhealth.CheckClock(s.dir) },
 		func() health.Check {
 			return serverhealth.CheckLatency(s.dir.RTTs(), s.replica.ElectionTimeout(), max(s.cfg.Multiplier, 1))
 		},
-		s.integrity.Check,
+		s.skipIfHalted(s.integrity.Check),
 	)
 	s.health.Require(func() health.Check {
 		creds := s.cfg.Source.Credentials()
@@ -235,10 +235,12 @@ func (s *Server) watchMembers(ctx context.Context) {
 	})
 }
 
-// checkLog is critical if a bug keeps this server from applying or compacting the log.
+// checkLog is critical if this server cannot apply or compact the log.
 func (s *Server) checkLog() health.Check {
 	c := health.Check{Name: serverhealth.LogCheck, Level: health.Critical}
 	switch halt, bug := s.replica.Halted(), s.replica.SnapshotPanic(); {
+	case halt.IsFork():
+		c.Name, c.Message, c.Hint = serverhealth.HistoryCheck, halt.Error(), serverhealth.RepairFork
 	case halt.NeedsUpgrade():
 		c.Message, c.Hint = halt.Error(), "install the newer version again: once all servers have run it, none can go back"
 	case halt != nil:
@@ -298,23 +300,6 @@ func (s *Server) trimAudit(ctx context.Context) {
 	for tick.Wait(ctx, time.Second) == nil {
 		s.auditOutput.Trim()
 	}
-}
-
-// rollbackNotice is how long a rolled-back disk is reported. The leader repairs its log at once.
-const rollbackNotice = time.Hour
-
-// checkRollback warns if this server, as the leader, saw another return with an old copy of its disk.
-func (s *Server) checkRollback() health.Check {
-	c := health.Check{Name: "rollback", Level: health.OK, Message: "no follower has lost acknowledged writes"}
-	if r := s.replica.LastRollback(); r != nil && time.Since(r.Time) < rollbackNotice {
-		c.Level = health.Warning
-		c.Message = fmt.Sprintf("the server at %s returned with an old copy of its disk: "+
-			"its log ended at entry %d, but it had acknowledged %d",
-			r.Address, r.Last, r.Acknowledged)
-		c.Hint = "the leader resends the entries, but without a leader writes could have been lost; " +
-			"never restore one server's disk, replace the server instead"
-	}
-	return c
 }
 
 func (s *Server) checkDNS() health.Check {

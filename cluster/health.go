@@ -67,7 +67,7 @@ func (s *Server) newMonitor() *serverhealth.Monitor {
 func (s *Server) sense() serverhealth.View {
 	disk := s.replica.DiskCondition()
 	return serverhealth.View{
-		Leads: s.replica.IsRaftLeader(), CaughtUp: s.engine.CaughtUp(),
+		Leads: s.replica.IsRaftLeader(), CaughtUp: s.engine.CaughtUp() && s.checkRecovered() == nil,
 		Facts: serverhealth.Facts{
 			Halted: s.replica.Halted() != nil, Diverged: s.integrity.Diverged(), Excluded: s.discovery.Err() != nil,
 			Unreachable: !s.dir.IsReachable(), ClockSkew: serverhealth.MeasureSkew(s.dir), ActorsFailing: s.leader.IsFailing(),

@@ -45,6 +45,8 @@ type leaderConfig struct {
 	// Supersede starts the restore epoch of a new cluster at the Unix time, not at zero.
 	// Nodes that have state from an earlier cluster then follow the new cluster.
 	Supersede bool
+	// HasServed is set if the server's credentials are known to have served a cluster.
+	HasServed bool
 }
 
 // A leaderRunner starts and stops the leader's actors as leadership changes.
@@ -224,6 +226,9 @@ func (r *leaderRunner) initCluster(ctx context.Context) error {
 	op := &commandv1.InitCluster{ClusterId: id, DedupeKey: key}
 	if r.cfg.Supersede {
 		op.RestoreEpoch = uint64(time.Now().Unix())
+	} else {
+		// Outside Kubernetes, the CA may have had other servers, with their own denials.
+		op.Distrust = &commandv1.Distrust{Founding: true, SparesOffline: !r.cfg.HasServed}
 	}
 	results, err := r.cfg.Raft.Propose(ctx, []*commandv1.Command{{
 		Version: 1, ExpectedTerm: r.term, // no server has said yet what it supports

@@ -18,7 +18,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// A server that restarts without a leader has only its snapshot, which lacks the latest denials.
+// A server that restarts without a leader cannot know which denials it has missed.
 func TestRestartGivesNoLease(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3, func(cfg *cluster.Config) { cfg.SnapshotInterval = time.Hour })

@@ -24,6 +24,7 @@ import (
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/peers"
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/cluster/listener"
 	"trivet/cluster/presence"
 	"trivet/cluster/relay"
@@ -74,6 +75,7 @@ type Server struct {
 
 	// Set by wireServices.
 	authority    *identity.Authority
+	denials      *bootstrap.Denials // nil outside Kubernetes
 	access       *grants.Authorizer
 	catalog      catalog.Catalog
 	relay        *relay.Relay

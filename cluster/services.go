@@ -46,6 +46,7 @@ import (
 // services holds the request-serving components while they are wired together.
 type services struct {
 	guard     *roles.Guard
+	admin     *membership.Admin
 	access    *grants.Authorizer
 	exchange  *rendezvous.Exchange
 	outbound  *upstream.Dialer
@@ -68,6 +69,7 @@ func (s *Server) wireServices() (err error) {
 			Denied: s.denyList.Lookup, Revoked: s.verifier.Check, Source: cfg.Source, Connections: s.ports.Mux,
 			Logger: s.log, Audit: s.audit,
 		},
+		admin:    membership.NewAdmin(s.discovery, s.membership),
 		outbound: &upstream.Dialer{MaxOpen: math.MaxInt64}, // the listener watches the descriptors
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),
@@ -76,7 +78,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
 		ServerCertificates: s.fetchServerCertificates, StageSealKey: s.stageSealKey, Audit: s.audit,
 		Advertise: cfg.Advertise, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
-		VerifyClock: s.verifyClock,
+		VerifyClock: s.verifyClock, Expel: svc.admin.Expel,
 	}
 	if in := cfg.installation(); in != nil {
 		authority.HasRootKey, authority.AuthenticateNode = true, in.AuthenticateNode
@@ -85,6 +87,7 @@ func (s *Server) wireServices() (err error) {
 	if err != nil {
 		return err
 	}
+	s.wireRepair()
 	s.wireAccess(svc)
 	if err := s.wireCatalog(svc); err != nil {
 		return err
@@ -162,9 +165,8 @@ func (s *Server) wireBackups(svc *services) {
 
 // handlers assigns the gRPC services to endpoints.
 func (s *Server) handlers(svc *services) listener.Handlers {
-	admin := membership.NewAdmin(s.discovery, s.membership)
 	operator := operatorapi.New(operatorapi.Config{
-		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
+		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: svc.admin, Snapshots: s.backup,
 		Health: s.health, Monitor: s.monitor, Authority: s.authority, View: s.view, Stopping: s.stopping,
 		Actors: s.fetchActors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access, Audit: s.audit,
 	})
@@ -175,7 +177,8 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Actors:       s.describeActors,
 		Info:         s.discovery.Info,
 		Hello:        s.discovery.HandleHello,
-		Members:      admin,
+		HelloRevoked: s.discovery.HandleRevoked,
+		Members:      svc.admin,
 		Bundles:      s.bundles.List,
 		Health:       svc.diagnosis.DescribeLocal,
 		WatchCommits: s.engine.WatchCommits,
@@ -232,13 +235,14 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Metrics:  newRPCMetrics(svc.metrics),
 		Guard:    svc.guard,
 		Access:   svc.access,
-		Gate:     listener.Gate{s.discovery.Err, s.integrity.Err},
+		Gate:     listener.Gate{s.discovery.Err, s.integrity.Err, s.checkRecovered},
 		Revision: func() uint64 { return s.machine.Root().Revision() },
 		Ready:    s.health.Ready,
 		Members:  s.describeMembers,
 		Nodes:    func() int { return s.machine.Root().Len(fsm.TableNodes) },
 		Gatherer: svc.metrics,
 
+		AdmitUser:     s.admitUser,
 		AccessHeaders: s.describeAccess,
 		RefuseCopy:    nodes.RefuseCopy,
 	}

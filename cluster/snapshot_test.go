@@ -66,7 +66,7 @@ func TestRestoreSnapshot(t *testing.T) {
 	put("k", "after")
 	put("only-later", "x")
 	revision := c.Leader().Server.Root().Revision()
-	got, err := follower.Server.Backup().Restore(ctx, "op", bytes.NewReader(archived), false)
+	got, err := follower.Server.Backup().Restore(ctx, bytes.NewReader(archived), fsm.RestoreOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,10 +145,10 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 	archived := saveSnapshot(t, f.Leader())
 	d := f.StartFresh(3)
 	damaged := bytes.Replace(archived, raw, make([]byte, len(raw)), 1)
-	if _, err := d.Leader().Server.Backup().Restore(ctx, "op", bytes.NewReader(damaged), false); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
+	if _, err := d.Leader().Server.Backup().Restore(ctx, bytes.NewReader(damaged), fsm.RestoreOptions{}); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
 		t.Errorf("Restore(damaged bundle) = %v, want INVALID_ARGUMENT: snapshot", err)
 	}
-	got, err := d.Followers()[0].Server.Backup().Restore(ctx, "op", bytes.NewReader(archived), false)
+	got, err := d.Followers()[0].Server.Backup().Restore(ctx, bytes.NewReader(archived), fsm.RestoreOptions{Operator: "spiffe://test/operator/op"})
 	if err != nil || got.GetBundles() != 1 || !got.GetRevocationsLost() {
 		t.Fatalf("Restore() = %v, %v; want one bundle and lost revocations", got, err)
 	}
@@ -176,7 +176,7 @@ func TestRestoreWaitsForUpgrade(t *testing.T) {
 	})
 	archived, follower := saveSnapshot(t, f.Leader()), f.Followers()[0].Server
 	must(t, follower.AnnounceCommandVersion(f.ctx, 1))
-	if _, err := follower.Backup().Restore(f.ctx, "op", bytes.NewReader(archived), false); !errtest.Is(err, "FAILED_PRECONDITION: supports only version 1") {
+	if _, err := follower.Backup().Restore(f.ctx, bytes.NewReader(archived), fsm.RestoreOptions{}); !errtest.Is(err, "FAILED_PRECONDITION: supports only version 1") {
 		t.Errorf("Restore() = %v, want a refusal that names the server", err)
 	}
 }
@@ -193,7 +193,7 @@ func TestDamagedSnapshotChangesNothing(t *testing.T) {
 	for i := 0; i < len(archived); i += 97 {
 		bad := bytes.Clone(archived)
 		bad[i] ^= 0x10
-		if _, err := c.Servers[0].Server.Backup().Restore(ctx, "op", bytes.NewReader(bad), false); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
+		if _, err := c.Servers[0].Server.Backup().Restore(ctx, bytes.NewReader(bad), fsm.RestoreOptions{}); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
 			t.Fatalf("byte %d of %d: %v", i, len(archived), err)
 		}
 	}

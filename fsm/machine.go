@@ -96,6 +96,9 @@ func (m *Machine) apply(
 		}
 		ops[i] = op
 	}
+	if len(commands) > 0 {
+		m.work.history.extend(m.work.position, pos, commands[0].GetTime())
+	}
 	m.work.position = pos
 	results := make([]*commandv1.Result, len(commands))
 	var made changes

@@ -162,6 +162,7 @@ func newLoader(h *commandv1.SnapshotHeader) (*loader, error) {
 	root := newRoot()
 	root.revision = h.GetRevision()
 	root.position = Position{Index: h.GetIndex(), Term: h.GetTerm()}
+	root.history = DecodeHistory(h.GetHistory())
 	root.commandVersion = h.GetCommandVersion()
 	root.meta = h.GetMeta()
 	root.limits = limitsOf(root.meta)

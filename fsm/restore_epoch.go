@@ -9,22 +9,22 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
+// RestoreOptions describe a restore.
+type RestoreOptions struct {
+	// NewKeys is set for servers with another root or keyring. It discards the snapshot's keys, tokens and sessions.
+	NewKeys bool
+	// Operator is the URI of who restores, and OperatorCutoff the generation of their certificate.
+	Operator       string
+	OperatorCutoff int64
+}
+
 // Restored returns a copy of s prepared to replace the live state current. Its
 // restore epoch and revision exceed the values in both states, so that nodes and
 // watchers do not mistake it for stale data, and its time does not move backward.
 // All module instances are reset, because the nodes may have received other
-// assignments since s was taken. Revocations in current stay in force.
-func (s *Snapshot) Restored(current *Root) (*Snapshot, error) {
-	return s.restore(current, (*tx).keepKeys)
-}
-
-// RestoredWithNewKeys is like Restored, for servers with another root or keyring. It
-// discards the keys, tokens and sessions of s.
-func (s *Snapshot) RestoredWithNewKeys(current *Root) (*Snapshot, error) {
-	return s.restore(current, (*tx).replaceKeys)
-}
-
-func (s *Snapshot) restore(current *Root, mergeKeys func(*tx, *Root)) (*Snapshot, error) {
+// assignments since s was taken. Revocations in current stay in force. If current
+// may have missed some, only the machines and the operator in o keep their certificates.
+func (s *Snapshot) Restored(current *Root, o RestoreOptions) (*Snapshot, error) {
 	// Decoding yields a mutable copy without touching the trees that readers share.
 	var buf bytes.Buffer
 	if _, err := s.WriteTo(&buf); err != nil {
@@ -45,6 +45,8 @@ func (s *Snapshot) restore(current *Root, mergeKeys func(*tx, *Root)) (*Snapshot
 	root.revision = max(root.revision, current.revision) + 1
 	// A node that saw a higher term of the old servers would reject the next entries.
 	root.position.Term = current.position.Term
+	root.history = current.history
+	root.history.current.last = restoredAway
 
 	t := &tx{work: root, enc: newEncoder()}
 	for _, old := range slices.Collect(root.instances.all) {
@@ -54,8 +56,32 @@ func (s *Snapshot) restore(current *Root, mergeKeys func(*tx, *Root)) (*Snapshot
 	}
 	t.keepIdentities(current, continuous)
 	t.keepTokens(current)
-	mergeKeys(t, current)
+	if o.NewKeys {
+		t.replaceKeys(current)
+	} else {
+		t.keepKeys(current)
+	}
+	t.keepDistrust(current, continuous, o)
 	return &Snapshot{root: root.publish(newRoot())}, nil
+}
+
+// keepDistrust decides which of the users' certificates outlast a restore.
+func (t *tx) keepDistrust(current *Root, continuous bool, o RestoreOptions) {
+	live, saved := current.meta.GetDistrust(), t.work.meta.GetDistrust()
+	if o.NewKeys || live.GetCutoff() >= saved.GetCutoff() {
+		t.work.meta.Distrust = live
+	}
+	if continuous {
+		return
+	}
+	// Servers of version 1 would drop the field, and with it the revocation.
+	t.work.commandVersion = max(t.work.commandVersion, 2)
+	switch {
+	case !o.NewKeys:
+		t.distrustUsers(o.Operator, o.OperatorCutoff)
+	case !current.IsRepaired():
+		t.work.meta.Distrust = new(commandv1.Distrust) // the new CA has issued nothing that is older than the servers
+	}
 }
 
 // Lineage identifies the bootstrap from which the state descends. Unlike the cluster
@@ -191,7 +217,7 @@ func (r *Root) keysVersion() []int64 {
 // credentials returns the part of r that [Snapshot.Restored] reads from the live state.
 func (r *Root) credentials() *Root {
 	part := newRoot()
-	part.meta, part.revision, part.position = r.meta, r.revision, r.position
+	part.meta, part.revision, part.position, part.history = r.meta, r.revision, r.position, r.history
 	part.identities, part.tokens, part.keys, part.servers = r.identities, r.tokens, r.keys, r.servers
 	return part
 }

@@ -9,7 +9,7 @@ import (
 
 func mustRestore(t *testing.T, saved *Snapshot, current *Root) *Snapshot {
 	t.Helper()
-	restored, err := saved.Restored(current)
+	restored, err := saved.Restored(current, RestoreOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,12 +6,31 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// A CredentialsVersion is equal for two roots only if their identities and keys are.
-type CredentialsVersion struct{ identities, keys any }
+// A CredentialsVersion is equal for two roots only if their identities, keys and distrust are.
+type CredentialsVersion struct{ identities, keys, distrust any }
 
-// CredentialsVersion identifies the contents of the identity and key tables.
+// CredentialsVersion identifies what decides which certificates are revoked.
 func (r *Root) CredentialsVersion() CredentialsVersion {
-	return CredentialsVersion{r.identities.rows, r.keys.rows}
+	return CredentialsVersion{r.identities.rows, r.keys.rows, r.meta.GetDistrust()}
+}
+
+// distrustUsers revokes all tokens, and the certificates of all users but one operator, whose certificates
+// stay valid from operatorCutoff on. Tokens of machines go too, because they may have been revoked or used.
+func (t *tx) distrustUsers(operator string, operatorCutoff int64) {
+	t.work.meta.Distrust = &commandv1.Distrust{Cutoff: t.nextCutoff(), Operator: operator, OperatorCutoff: operatorCutoff}
+	t.revokeTokens(func(*commandv1.TokenRow) bool { return true })
+}
+
+// nextCutoff returns the cutoff of a new Distrust. It is rounded down, because certificates are dated in
+// seconds, and one that is issued offline right afterwards must be valid.
+func (t *tx) nextCutoff() int64 {
+	return max(t.now()-t.now()%1e9, t.work.meta.GetDistrust().GetCutoff()+1)
+}
+
+// IsRepaired reports whether the state stems from a restore on other servers, or from a recovery.
+func (r *Root) IsRepaired() bool {
+	d := r.meta.GetDistrust()
+	return d != nil && !d.GetFounding()
 }
 
 // retireKeys retires the other keys of the kind of active. It also revokes all tokens,

@@ -18,6 +18,7 @@ type Position struct{ Index, Term uint64 }
 type Root struct {
 	revision uint64
 	position Position
+	history  History
 	// commandVersion is the highest command version applied.
 	commandVersion uint32
 	meta           *commandv1.MetaRow
@@ -43,6 +44,7 @@ func (r *Root) publish(prev *Root) *Root {
 	return &Root{
 		revision:       r.revision,
 		position:       r.position,
+		history:        r.history,
 		commandVersion: r.commandVersion,
 		meta: &commandv1.MetaRow{
 			ClusterId:    r.meta.GetClusterId(),
@@ -52,6 +54,7 @@ func (r *Root) publish(prev *Root) *Root {
 			Limits:       r.meta.GetLimits(),
 			SteadyTime:   r.meta.GetSteadyTime(),
 			ClockOffset:  r.meta.GetClockOffset(),
+			Distrust:     r.meta.GetDistrust(),
 		},
 		sum:         r.sum,
 		epoch:       r.epoch,

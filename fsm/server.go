@@ -33,6 +33,11 @@ func (t *tx) initCluster(op *commandv1.InitCluster) *commandv1.Result {
 	t.work.meta.ClusterId = op.GetClusterId()
 	t.work.meta.DedupeKey = op.GetDedupeKey()
 	t.work.meta.RestoreEpoch = max(t.work.meta.GetRestoreEpoch(), op.GetRestoreEpoch())
+	if op.GetDistrust() != nil {
+		distrust := edit(op.GetDistrust())
+		distrust.Cutoff = t.nextCutoff()
+		t.work.meta.Distrust = distrust
+	}
 	t.announceMeta(nil)
 	return done()
 }
@@ -46,6 +51,9 @@ func (t *tx) raiseEpoch(op *commandv1.RaiseEpoch) *commandv1.Result {
 	}
 	old := edit(t.work.meta)
 	t.work.meta.RestoreEpoch = op.GetEpoch()
+	if op.RepairedBy != nil {
+		t.distrustUsers(op.GetRepairedBy(), 0)
+	}
 	t.announceMeta(old)
 	return done()
 }

@@ -54,6 +54,7 @@ func (s *Snapshot) write(f *frameWriter) error {
 			Schema:         SchemaVersion,
 			Meta:           r.meta,
 			CommandVersion: r.commandVersion,
+			History:        r.history.Encode(),
 		},
 	}})
 	for t := range r.allTables {

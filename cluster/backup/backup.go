@@ -82,11 +82,11 @@ func (s *Service) Save(ctx context.Context, w io.Writer) (archive.Meta, error) {
 	})
 }
 
-// Restore replaces the cluster state with the archive in r on behalf of caller.
+// Restore replaces the cluster state with the archive in r.
 // It works on any server and verifies the whole archive before changing anything.
 // The bundles reach a majority of the voters before the state refers to them.
-// newKeys must be set exactly if the servers have another root or keyring than the archive.
-func (s *Service) Restore(ctx context.Context, caller string, r io.Reader, newKeys bool) (*operatorv1.RestoreSnapshotResponse, error) {
+// o.NewKeys must be set exactly if the servers have another root or keyring than the archive.
+func (s *Service) Restore(ctx context.Context, r io.Reader, o fsm.RestoreOptions) (*operatorv1.RestoreSnapshotResponse, error) {
 	f, err := os.CreateTemp(s.DataDir, TempPattern)
 	if err != nil {
 		return nil, fmt.Errorf("receive snapshot: %w", err)
@@ -104,13 +104,10 @@ func (s *Service) Restore(ctx context.Context, caller string, r io.Reader, newKe
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkKeys(a.Snapshot.Root(), current, newKeys); err != nil {
+	if err := s.checkKeys(a.Snapshot.Root(), current, o.NewKeys); err != nil {
 		return nil, err
 	}
-	resp := describeRestore(a, current)
-	if newKeys {
-		resp.Sessions, resp.Intercepts = 0, 0
-	}
+	resp := describeRestore(a, current, o)
 	store := func() (err error) {
 		resp.MissingBundles, err = s.storeBundles(ctx, io.NewSectionReader(f, 0, size))
 		return err
@@ -118,10 +115,10 @@ func (s *Service) Restore(ctx context.Context, caller string, r io.Reader, newKe
 	var result *peerv1.RestoreResponse
 	register := func() error {
 		return s.Router.OnLeader(ctx, func() (err error) {
-			result, err = s.install(ctx, caller, a, newKeys)
+			result, err = s.install(ctx, a, o)
 			return err
 		}, func(c peersvc.PeerClient) (err error) {
-			result, err = forward(ctx, c, caller, io.NewSectionReader(f, 0, size), newKeys)
+			result, err = forward(ctx, c, io.NewSectionReader(f, 0, size), o)
 			return err
 		})
 	}
@@ -151,15 +148,21 @@ func (s *Service) checkKeys(saved, current *fsm.Root, newKeys bool) error {
 }
 
 // describeRestore returns the consequences of replacing current with a.
-func describeRestore(a *archive.Archive, current *fsm.Root) *operatorv1.RestoreSnapshotResponse {
+func describeRestore(a *archive.Archive, current *fsm.Root, o fsm.RestoreOptions) *operatorv1.RestoreSnapshotResponse {
 	saved := a.Snapshot.Root()
 	resp := &operatorv1.RestoreSnapshotResponse{
 		Sessions: uint64(saved.Len(fsm.TableSessions)), Intercepts: uint64(saved.Len(fsm.TableIntercepts)),
 		RevocationsLost: !current.Continues(saved),
 	}
+	if o.NewKeys {
+		resp.Sessions, resp.Intercepts = 0, 0
+	} else if resp.GetRevocationsLost() {
+		resp.Warnings = append(resp.Warnings, "these servers cannot know the latest denials, so all tokens and "+
+			"the certificates of all users but you are revoked; users must log in again")
+	}
 	if resp.GetRevocationsLost() {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf(
-			"denials, restrictions, token uses and revocations, key rotations and policy changes "+
+			"denials and restrictions of machines, key rotations and policy changes "+
 				"made on the previous servers after %s are lost; repeat them now", a.Meta.CreatedAt.Format(time.RFC3339)))
 	} else if !haveSamePolicies(current, saved) {
 		resp.Warnings = append(resp.Warnings,
@@ -175,7 +178,7 @@ func haveSamePolicies(a, b *fsm.Root) bool {
 
 // RestoreForwarded handles an archive sent by another server's Restore. It fails
 // on a follower.
-func (s *Service) RestoreForwarded(ctx context.Context, caller string, r io.Reader, newKeys bool) (*peerv1.RestoreResponse, error) {
+func (s *Service) RestoreForwarded(ctx context.Context, r io.Reader, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error) {
 	if s.Raft.LeaderTerm() == 0 {
 		return nil, restoreError(replica.ErrNotLeader)
 	}
@@ -183,7 +186,7 @@ func (s *Service) RestoreForwarded(ctx context.Context, caller string, r io.Read
 	if err != nil {
 		return nil, err
 	}
-	return s.install(ctx, caller, a, newKeys)
+	return s.install(ctx, a, o)
 }
 
 // maxInstalls bounds how often concurrent revocations make a restore start over.
@@ -191,23 +194,16 @@ const maxInstalls = 3
 
 // install replaces the state on the leader. Writes continue until Raft switches over,
 // so it starts over if it has overwritten a revocation.
-func (s *Service) install(ctx context.Context, caller string, a *archive.Archive, newKeys bool) (*peerv1.RestoreResponse, error) {
+func (s *Service) install(ctx context.Context, a *archive.Archive, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error) {
 	snap := a.Snapshot
-	// A server that cannot load the state would be lost to the cluster.
-	if err := s.RequireVersion(ctx, snap.Root().CommandVersion()); err != nil {
-		cause := errs.From(err).Message
-		return nil, errs.Errorf(codes.FailedPrecondition, "cannot restore the snapshot of trivet %s: %s", a.Meta.Version, cause).
-			WithHint("nothing was changed; upgrade all servers first")
-	}
 	for range maxInstalls {
 		current := s.Machine.Root()
-		s.Logger.Warn("restoring snapshot", "caller", caller, "from_revision", current.Revision(), "snapshot_revision", a.Meta.Revision)
-		restore := snap.Restored
-		if newKeys && snap == a.Snapshot {
-			restore = snap.RestoredWithNewKeys
-		}
-		restored, err := restore(current)
+		s.Logger.Warn("restoring snapshot", "caller", o.Operator, "from_revision", current.Revision(), "snapshot_revision", a.Meta.Revision)
+		restored, err := snap.Restored(current, o)
 		if err != nil {
+			return nil, err
+		}
+		if err := s.checkServers(ctx, a, restored.Root(), current); err != nil {
 			return nil, err
 		}
 		resp, err := s.replaceState(ctx, restored)
@@ -218,12 +214,30 @@ func (s *Service) install(ctx context.Context, caller string, a *archive.Archive
 		if missed == nil {
 			return resp, nil
 		}
-		if snap, err = restored.Restored(missed); err != nil {
+		o.NewKeys = false // restored has them
+		if snap, err = restored.Restored(missed, o); err != nil {
 			return nil, err
 		}
 	}
 	return nil, errs.Errorf(codes.Aborted, "the snapshot was restored, but concurrent changes to identities, tokens or keys were lost").
 		WithHint("repeat the denials, revocations and rotations made during the restore")
+}
+
+// checkServers refuses a state with which a server would be lost to the cluster.
+func (s *Service) checkServers(ctx context.Context, a *archive.Archive, restored, current *fsm.Root) error {
+	if err := s.RequireVersion(ctx, restored.CommandVersion()); err != nil {
+		cause := errs.From(err).Message
+		return errs.Errorf(codes.FailedPrecondition, "cannot restore the snapshot of trivet %s: %s", a.Meta.Version, cause).
+			WithHint("nothing was changed; upgrade all servers first")
+	}
+	for server := range current.Servers {
+		id := pki.ID{Cluster: s.Server.Cluster, Role: pki.RoleServer, Name: server.GetName()}
+		if row, _ := restored.Identity(id.String()); row.GetDenied() {
+			return errs.Errorf(codes.FailedPrecondition, "the snapshot denies server/%s, which is one of these servers", id.Name).
+				WithHint("nothing was changed; replace that server with one of another name")
+		}
+	}
+	return nil
 }
 
 // replaceState passes a state to Raft.
@@ -252,14 +266,14 @@ func (s *Service) replaceState(ctx context.Context, snap *fsm.Snapshot) (*peerv1
 }
 
 // forward streams an archive to the leader.
-func forward(ctx context.Context, leader peersvc.PeerClient, caller string, r io.Reader, newKeys bool) (*peerv1.RestoreResponse, error) {
+func forward(ctx context.Context, leader peersvc.PeerClient, r io.Reader, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := leader.Restore(ctx)
 	if err != nil {
 		return nil, err
 	}
-	err = stream.Send(&peerv1.RestoreChunk{Identity: caller, NewKeys: newKeys})
+	err = stream.Send(&peerv1.RestoreChunk{Identity: o.Operator, OperatorCutoff: o.OperatorCutoff, NewKeys: o.NewKeys})
 	if err == nil {
 		err = chunks.Copy(func(p []byte) error { return stream.Send(&peerv1.RestoreChunk{Data: p}) }, r)
 	}

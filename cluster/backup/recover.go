@@ -24,9 +24,8 @@ import (
 // ErrInUse means that a process has the directory open.
 var ErrInUse = errors.New("the data directory is in use: stop the server first")
 
-// Recover backs up dir, forces its configuration to members and returns the
-// backup's path, which is beside dir if there is room. See [replica.Recover] for skip, and for the data that may be lost.
-func Recover(ctx context.Context, dir string, members []replica.Member, now time.Time, skip ...uint64) (backup string, err error) {
+// Recover backs up dir, calls [replica.Recover] and returns the backup's path, which is beside dir if there is room.
+func Recover(ctx context.Context, dir string, r replica.Recovery, now time.Time) (backup string, err error) {
 	dir = filepath.Clean(dir)
 	backup = dir + ".backup-" + now.UTC().Format("20060102T150405Z")
 	err = copyDataDir(ctx, dir, backup)
@@ -39,7 +38,7 @@ func Recover(ctx context.Context, dir string, members []replica.Member, now time
 	} else if err != nil {
 		return "", err
 	}
-	return backup, replica.Recover(dir, members, skip...)
+	return backup, replica.Recover(dir, r)
 }
 
 // copyDataDir copies an unused data directory to a new path. It removes a partial

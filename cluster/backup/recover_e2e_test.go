@@ -19,6 +19,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/disktest"
+	"trivet/test/kit/wait"
 )
 
 func put(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, value string) uint64 {
@@ -31,6 +32,8 @@ func put(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, value
 }
 
 // Two of three servers are lost permanently.
+func asOperator(string) (string, error) { return "op", nil }
+
 func TestRecoverSingleSurvivor(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), clustertest.TestTimeout)
@@ -43,7 +46,7 @@ func TestRecoverSingleSurvivor(t *testing.T) {
 	put(ctx, t, op, "three")
 	members := []replica.Member{{ID: id, Address: survivor.Address, Voter: true}}
 	now := time.Unix(1, 0)
-	if _, err := backup.Recover(ctx, survivor.DataDir, members, now); !errors.Is(err, backup.ErrInUse) {
+	if _, err := backup.Recover(ctx, survivor.DataDir, replica.Recovery{Members: members}, now); !errors.Is(err, backup.ErrInUse) {
 		t.Fatalf("Recover on a running server = %v, want ErrInUse", err)
 	}
 	// The survivor may have lost its leadership by now.
@@ -58,10 +61,11 @@ func TestRecoverSingleSurvivor(t *testing.T) {
 	if err != nil || end.Term == 0 || end.Index < 3 {
 		t.Errorf("LastEntry() = %+v, %v; want a position after three writes", end, err)
 	}
-	if _, err := backup.Recover(ctx, survivor.DataDir, []replica.Member{{ID: "other", Address: "a:1", Voter: true}}, now.Add(time.Hour)); err == nil {
+	others := []replica.Member{{ID: "other", Address: "a:1", Voter: true}}
+	if _, err := backup.Recover(ctx, survivor.DataDir, replica.Recovery{Members: others}, now.Add(time.Hour)); err == nil {
 		t.Error("recovered without the server itself")
 	}
-	saved, err := backup.Recover(ctx, survivor.DataDir, members, now)
+	saved, err := backup.Recover(ctx, survivor.DataDir, replica.Recovery{Members: members, Operator: asOperator}, now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,6 +73,7 @@ func TestRecoverSingleSurvivor(t *testing.T) {
 		t.Errorf("backup: %v", err)
 	}
 	c.Restart(survivor)
+	wait.Until(t, "the survivor is ready", survivor.Server.Ready)
 	op = operatorsvc.NewOperatorClient(c.Conn(survivor, pki.RoleOperator, "op"))
 	if got, err := op.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: "k"}); err != nil || string(got.GetValue()) != "three" {
 		t.Errorf("after the recovery: %q, %v", got.GetValue(), err)
@@ -87,7 +92,7 @@ func TestRecoverOnFullDisk(t *testing.T) {
 	m := c.Leader()
 	c.Stop(m)
 	disktest.Fill(t, disk)
-	saved, err := backup.Recover(t.Context(), dir, []replica.Member{{ID: "self", Address: m.Address, Voter: true}}, time.Now())
+	saved, err := backup.Recover(t.Context(), dir, replica.Recovery{Members: []replica.Member{{ID: "self", Address: m.Address, Voter: true}}}, time.Now())
 	if err != nil || filepath.Dir(saved) != tmp {
 		t.Fatalf("Recover() = %q, %v; want a backup in %s", saved, err, tmp)
 	}

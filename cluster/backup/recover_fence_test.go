@@ -36,7 +36,7 @@ func TestDroppedServersAreFenced(t *testing.T) {
 	for _, m := range c.Servers {
 		c.Stop(m)
 	}
-	if _, err := backup.Recover(ctx, survivor.DataDir, []replica.Member{{ID: "self", Address: survivor.Address, Voter: true}}, time.Now()); err != nil {
+	if _, err := backup.Recover(ctx, survivor.DataDir, replica.Recovery{Members: []replica.Member{{ID: "self", Address: survivor.Address, Voter: true}}}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	c.Restart(survivor)

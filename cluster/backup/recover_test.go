@@ -19,7 +19,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestDirectoryWithoutStateIsRefused(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := backup.Recover(t.Context(), dir, nil, time.Now()); !errors.Is(err, replica.ErrNoState) {
+	if _, err := backup.Recover(t.Context(), dir, replica.Recovery{}, time.Now()); !errors.Is(err, replica.ErrNoState) {
 		t.Errorf("recover: %v", err)
 	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 0 {

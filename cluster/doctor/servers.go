@@ -47,6 +47,9 @@ func (s *server) isHalted() bool {
 	})
 }
 
+// hasForked reports whether s keeps writes that the leader has lost.
+func (s *server) hasForked() bool { return s.fails(serverhealth.HistoryCheck) }
+
 // cannotLookUp reports whether the check "dns" in a server's response lists target.
 func cannotLookUp(h *peerv1.HealthResponse, target *server) bool {
 	return slices.ContainsFunc(h.GetChecks(), func(c *operatorv1.Finding) bool {
@@ -112,6 +115,12 @@ func (f *facts) tallyVoters() voterTally {
 func (f *facts) checkQuorum(out *findings) bool {
 	voters := f.tallyVoters()
 	cluster, quorum := out.aboutCluster(), voters.total/2+1
+	if i := slices.IndexFunc(f.servers, (*server).hasForked); i >= 0 {
+		cluster.add(serverhealth.HistoryCheck, critical, strings.Replace(serverhealth.RepairFork, "this one", f.servers[i].name, 1),
+			"acknowledged writes were lost, as when a server starts from an old disk; only operators are served, and %s still has them",
+			f.servers[i].name)
+		return slices.ContainsFunc(f.servers, func(s *server) bool { return s.health.GetLeader() != "" })
+	}
 	// The servers that are down do not matter if the others have a quorum.
 	if voters.halted >= quorum && len(voters.followers) == 0 {
 		cluster.add("leader", critical, serverhealth.RepairLog, "no server can apply the log, so nothing can change until an operator acts")
@@ -250,7 +259,7 @@ func (f *facts) compareServer(sub subject, s *server) {
 			"advertises %s, but the membership has %s", info.GetAddress(), s.Address)
 	}
 	// A restore can lower the highest revision.
-	if highest := f.highestRevision(); s.health.GetRevision() < min(f.settled, highest) && !s.isHalted() {
+	if highest := f.highestRevision(); s.health.GetRevision() < min(f.settled, highest) && !s.isHalted() && !s.hasForked() {
 		sub.add("behind", critical, "check the server's disk and its connection to the leader",
 			"at revision %d of %d, more than %s behind", s.health.GetRevision(), highest, interval)
 	}

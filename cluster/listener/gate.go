@@ -10,7 +10,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -34,10 +36,8 @@ var ungated = []string{
 // checkGate applies h.Gate and [engine.MetaRequireLeader] to a call.
 func (h Handlers) checkGate(ctx context.Context, method string) error {
 	matches := func(prefix string) bool { return strings.HasPrefix(method, prefix) }
-	for _, condition := range h.Gate {
-		if err := condition(); err != nil && !slices.ContainsFunc(ungated, matches) {
-			return err
-		}
+	if err := h.findObstacle(roles.Caller(ctx)); err != nil && !slices.ContainsFunc(ungated, matches) {
+		return err
 	}
 	if len(metadata.ValueFromIncomingContext(ctx, engine.MetaRequireLeader)) == 0 {
 		return nil
@@ -46,4 +46,16 @@ func (h Handlers) checkGate(ctx context.Context, method string) error {
 		return errs.Errorf(codes.Unavailable, "this server is not serving").WithHint("use another server; `trivet status` shows why")
 	}
 	return nil
+}
+
+func (h Handlers) findObstacle(caller pki.ID) error {
+	for _, condition := range h.Gate {
+		if err := condition(); err != nil {
+			return err
+		}
+	}
+	if h.AdmitUser == nil || !caller.Role.IsUser() {
+		return nil
+	}
+	return h.AdmitUser(caller)
 }

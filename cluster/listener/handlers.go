@@ -94,6 +94,8 @@ type Handlers struct {
 	// Access applies the server's lease, namespace grants and RBAC on all ports.
 	Access Interceptor
 	Gate   Gate
+	// AdmitUser, if set, is like a function of Gate for the calls of users.
+	AdmitUser func(pki.ID) error
 	// RefuseCopy returns an error for the calls of a node whose name is in use. It applies to the main port.
 	RefuseCopy func(ctx context.Context, method string) error
 	// Revision returns the revision of the local state.

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/cluster/auth/roles"
+	"trivet/fsm"
+	"trivet/internal/auth/pki"
 	"trivet/internal/rpc/chunks"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -44,11 +46,14 @@ func (s *Service) RestoreSnapshot(stream grpc.ClientStreamingServer[operatorv1.S
 		return c.GetData(), err
 	})
 	in := io.MultiReader(bytes.NewReader(first.GetData()), rest)
-	resp, err := s.cfg.Snapshots.Restore(stream.Context(), roles.Caller(stream.Context()).String(), in, first.GetNewKeys())
+	ctx := stream.Context()
+	resp, err := s.cfg.Snapshots.Restore(ctx, in, fsm.RestoreOptions{
+		NewKeys: first.GetNewKeys(), Operator: roles.Caller(ctx).String(), OperatorCutoff: pki.Generation(roles.Certificate(ctx)),
+	})
 	if err != nil {
 		return err
 	}
 	detail := fmt.Sprintf("revision %d, restore epoch %d", resp.GetRevision(), resp.GetRestoreEpoch())
-	s.recordAudit(stream.Context(), "snapshot.restore", s.cfg.Name, detail)
+	s.recordAudit(ctx, "snapshot.restore", s.cfg.Name, detail)
 	return stream.SendAndClose(resp)
 }

@@ -21,6 +21,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/cluster/serverhealth"
 	"trivet/cluster/upstream/telepresence/rendezvous"
+	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/selfprofile"
@@ -46,13 +47,15 @@ type Config struct {
 	// Info describes this server.
 	Info func() *peerv1.ServerInfo
 	// Hello records the calling server and builds the response.
-	Hello   func(caller *peerv1.ServerInfo) *peerv1.HelloResponse
-	Monitor *serverhealth.Monitor
-	Raft    *replica.Replica
-	Members *membership.Admin
-	States  integrity.Source
+	Hello func(caller *peerv1.ServerInfo) *peerv1.HelloResponse
+	// HelloRevoked replaces Hello for a caller that is denied, or whose certificate is revoked.
+	HelloRevoked func(caller *peerv1.ServerInfo) (*peerv1.HelloResponse, error)
+	Monitor      *serverhealth.Monitor
+	Raft         *replica.Replica
+	Members      *membership.Admin
+	States       integrity.Source
 	// Restore installs a snapshot archive on the leader.
-	Restore func(ctx context.Context, caller string, archive io.Reader, newKeys bool) (*peerv1.RestoreResponse, error)
+	Restore func(ctx context.Context, archive io.Reader, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error)
 	// StageSealKey stores a seal key on this server.
 	StageSealKey func(secret []byte) error
 	// QueryAgent sends a DNS query to a locally attached agent.
@@ -87,6 +90,9 @@ func (s *Service) Hello(ctx context.Context, req *peerv1.HelloRequest) (*peerv1.
 	if self := roles.Caller(ctx).Name; req.GetServer().GetName() != self {
 		return nil, errs.Errorf(codes.PermissionDenied, "certificate is for server %q, not %q", self, req.GetServer().GetName()).
 			WithHint("set the server's name to the one in its certificate")
+	}
+	if roles.IsRevoked(ctx) {
+		return s.cfg.HelloRevoked(req.GetServer())
 	}
 	return s.cfg.Hello(req.GetServer()), nil
 }

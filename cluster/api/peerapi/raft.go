@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/consensus/deathwatch"
+	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/chunks"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -79,7 +80,8 @@ func (s *Service) Restore(stream grpc.ClientStreamingServer[peerv1.RestoreChunk,
 		return c.GetData(), err
 	})
 	content := io.MultiReader(bytes.NewReader(first.GetData()), rest)
-	resp, err := s.cfg.Restore(stream.Context(), first.GetIdentity(), content, first.GetNewKeys())
+	o := fsm.RestoreOptions{NewKeys: first.GetNewKeys(), Operator: first.GetIdentity(), OperatorCutoff: first.GetOperatorCutoff()}
+	resp, err := s.cfg.Restore(stream.Context(), content, o)
 	if err != nil {
 		return err
 	}

@@ -81,6 +81,8 @@ type Config struct {
 	ServerCertificates func(context.Context) ([]*x509.Certificate, error)
 	// StageSealKey calls [Sealer.Stage] on every Raft member.
 	StageSealKey func(ctx context.Context, secret []byte) error
+	// Expel removes the Raft members with the given name.
+	Expel func(ctx context.Context, name string) error
 	// Advertise is this server's main address.
 	Advertise string
 	// VerifyClock, if not nil, returns an error while this server's clock is known to be

@@ -193,6 +193,11 @@ func (a *Authority) SetIdentity(
 		return 0, errs.Errorf(codes.FailedPrecondition, "cannot deny your own identity %s", id).
 			WithHint("ask another operator")
 	}
+	if id.Role == pki.RoleServer && in.GetDenied() && in.GetScope() == nil {
+		if err := a.cfg.Expel(ctx, id.Name); err != nil {
+			return 0, err
+		}
+	}
 	op := &commandv1.PutIdentity{Uri: in.GetUri(), Denied: in.GetDenied(), Reason: in.GetReason()}
 	if s := in.GetScope(); s != nil {
 		op.Scope = &commandv1.NodeScope{Namespaces: s.GetNamespaces(), Subnets: s.GetSubnets()}

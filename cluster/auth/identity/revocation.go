@@ -16,6 +16,14 @@ import (
 // listRevocations derives the revocation list from root.
 func listRevocations(root *fsm.Root) *pki.Revocations {
 	list := &pki.Revocations{Cutoffs: make(map[string]int64)}
+	if d := root.Meta().GetDistrust(); d != nil {
+		list.Users = pki.Distrust{
+			Cutoff: d.GetCutoff(), OperatorCutoff: d.GetOperatorCutoff(), Founding: d.GetFounding(), SparesOffline: d.GetSparesOffline(),
+		}
+		if d.GetOperator() != "" {
+			list.Users.Operator = pki.Fingerprint([]byte(d.GetOperator()))
+		}
+	}
 	for row := range root.Identities {
 		if row.GetCutoff() != 0 {
 			list.Cutoffs[pki.Fingerprint([]byte(row.GetUri()))] = row.GetCutoff()
@@ -34,6 +42,9 @@ func listRevocations(root *fsm.Root) *pki.Revocations {
 // was authorized, so that a concurrent denial revokes the new certificate.
 func cutoffOf(root *fsm.Root, id pki.ID) int64 {
 	row, _ := root.Identity(id.String())
+	if id.Role.IsUser() {
+		return max(row.GetCutoff(), root.Meta().GetDistrust().GetCutoff())
+	}
 	return row.GetCutoff()
 }
 

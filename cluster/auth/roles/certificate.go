@@ -20,9 +20,9 @@ func Chain(ctx context.Context) []*x509.Certificate {
 }
 
 // isOpenToRevoked reports whether a denied or revoked caller may use method. A node that
-// is locked out must still learn which peers to refuse.
+// is locked out must still learn which peers to refuse, and a server that it is out.
 func isOpenToRevoked(method string) bool {
-	return method == healthService+"Check" || method == opSvc+"GetRevocations"
+	return method == healthService+"Check" || method == opSvc+"GetRevocations" || method == "/trivet.peer.v1.Peer/Hello"
 }
 
 type revokedKey struct{}

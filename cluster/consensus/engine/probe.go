@@ -42,7 +42,6 @@ func (e *Engine) Staleness() time.Duration {
 	if confirmed := e.confirmed.Load(); confirmed != nil {
 		return time.Since(*confirmed)
 	}
-	// A snapshot may lack denials that this server has already enforced.
 	if e.cfg.Replayed == nil || !e.cfg.Replayed() {
 		return math.MaxInt64
 	}

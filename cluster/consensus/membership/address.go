@@ -23,14 +23,15 @@ func (d *Discovery) listClaimedAddresses() (addresses []string) {
 	return addresses
 }
 
-// awaitNextRound waits for interval, or less if a member claims a new address or the clocks seem to differ.
-func (d *Discovery) awaitNextRound(ctx context.Context, interval time.Duration) error {
+// awaitNextRound waits for interval, or less if a member claims a new address, the clocks seem to differ,
+// or this server has forked and the last round has not said so.
+func (d *Discovery) awaitNextRound(ctx context.Context, interval time.Duration, saidForked bool) error {
 	for ; interval > 0; interval -= joinInterval {
 		if err := tick.Wait(ctx, min(interval, joinInterval)); err != nil || len(d.listClaimedAddresses()) > 0 {
 			return err
 		}
 		// If all clocks have stepped, as when a machine wakes, each server takes its own for wrong until it measures again.
-		if d.dir.hasSkew() {
+		if d.dir.hasSkew() || d.cfg.Raft.Halted().IsFork() != saidForked {
 			return nil
 		}
 	}

@@ -151,6 +151,24 @@ func (a *Admin) RemovePeer(ctx context.Context, nameOrID string, force bool) (*o
 	return peer, nil
 }
 
+// Expel removes the members with the given name, if there are any, before their identity is denied. A member
+// would go on receiving the state, and the quorum would count on it.
+func (a *Admin) Expel(ctx context.Context, name string) error {
+	if name == a.discovery.cfg.Local.Identity.Name && len(a.dir.raft.Others()) > 0 {
+		// It would be gone before the denial is stored. Callers try another server.
+		return errs.Errorf(codes.Unavailable, "server %s cannot deny itself", name).WithHint("choose another server with --server")
+	}
+	for _, m := range a.dir.raft.Members() {
+		if a.Name(m.ID) != name {
+			continue
+		}
+		if _, err := a.RemovePeer(ctx, m.ID, false); err != nil && errs.Code(err) != codes.NotFound {
+			return err
+		}
+	}
+	return nil
+}
+
 // TransferLeadership moves leadership to the given member, or to any other if
 // nameOrID is empty. It returns the names of the old and new leaders.
 func (a *Admin) TransferLeadership(ctx context.Context, nameOrID string) (from, to string, err error) {

@@ -106,7 +106,7 @@ type Discovery struct {
 	obstacle atomic.Pointer[errs.Error]
 
 	mu sync.Mutex // guards the remaining fields
-	// dropped is set if a recovery has left this server out. Unlike a removal, that is final.
+	// dropped is set if a recovery has left this server out, or it is denied. Unlike a removal, that is final.
 	dropped bool
 	// wasMember is set once the local configuration has included this server, and is never
 	// cleared. It tells a removal from a join that has not happened yet.
@@ -150,13 +150,17 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 	if leader := d.cfg.UnreachableLeader(); leader != "" && !slices.Contains(unreachable, leader) {
 		unreachable = append(unreachable, leader)
 	}
-	return &peerv1.ServerInfo{
+	info := &peerv1.ServerInfo{
 		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
 		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: time.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
 		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.Raft.DiskCondition().Full,
 		Epoch: d.cfg.Raft.Epoch(), Dropped: d.cfg.Raft.ListDropped(), Unreachable: unreachable, Machine: l.Machine,
 	}
+	if d.cfg.Raft.Halted().IsFork() {
+		info.Forked, info.Denials = true, slices.Collect(d.dir.root().Identities)
+	}
+	return info
 }
 
 // HandleHello records the calling server and returns the response to its Hello.
@@ -165,23 +169,28 @@ func (d *Discovery) HandleHello(caller *peerv1.ServerInfo) *peerv1.HelloResponse
 	d.dir.recordHeard(caller.GetId())
 	d.stopIfDropped(caller)
 	members := d.dir.configuration()
-	return &peerv1.HelloResponse{
+	resp := &peerv1.HelloResponse{
 		Server: d.Info(), Configuration: members, Problem: d.describeProblem(), Indexes: d.describeIndexes(),
 		Member: slices.ContainsFunc(members, func(m *peerv1.ServerInfo) bool { return m.GetId() == caller.GetId() }),
 	}
+	if d.cfg.Raft.LeaderTerm() != 0 {
+		resp.History = d.dir.root().History().Encode()
+	}
+	return resp
 }
 
 // Run bootstraps or joins the cluster, then keeps sending Hellos until ctx is done.
 func (d *Discovery) Run(ctx context.Context) {
 	d.dir.put(d.Info())
 	for {
+		forked := d.cfg.Raft.Halted().IsFork()
 		d.probeAll(ctx)
 		interval, err := d.advance(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		d.recordObstacle(err)
-		if d.awaitNextRound(ctx, interval) != nil {
+		if d.awaitNextRound(ctx, interval, forked) != nil {
 			return
 		}
 	}
@@ -281,6 +290,7 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	d.dir.Observe(info.GetId(), rtt, time.Duration(info.GetTime()-time.Now().UnixNano())+rtt/2)
 	d.dir.put(info)
 	d.stopIfDropped(info)
+	d.compareHistory(resp)
 	// Follow a move only to an address at which the server has just answered.
 	if info.GetAddress() == address {
 		d.followMove(ctx, info)
@@ -318,7 +328,14 @@ func (d *Discovery) sendHello(ctx context.Context, address string, timeout time.
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return client.Hello(ctx, &peerv1.HelloRequest{Server: d.Info()})
+	resp, err := client.Hello(ctx, &peerv1.HelloRequest{Server: d.Info()})
+	// The answer to a revoked caller names no process.
+	if peer := resp.GetServer(); err == nil && peer.GetBootId() == "" {
+		d.stopIfDropped(peer)
+		d.stopIfDenied(peer, resp.GetDeniedAt())
+		return nil, errs.New(codes.Unavailable, pki.ReasonRevoked, "%s refuses this server", peer.GetName())
+	}
+	return resp, err
 }
 
 // join sends a Join RPC to each known server until one succeeds. replaces is the ID of

@@ -10,6 +10,7 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
+	"trivet/internal/auth/pki"
 	"trivet/internal/timing/retry"
 	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -39,9 +40,10 @@ func (r *Registrar) Run(ctx context.Context) {
 	var backoff retry.Backoff
 	for {
 		delay := tick.Until(registerInterval)
-		err := r.raiseEpoch(ctx)
+		// The row comes first, because it says which command version this build supports.
+		err := r.register(ctx)
 		if err == nil {
-			err = r.register(ctx)
+			err = r.raiseEpoch(ctx)
 		}
 		if err != nil {
 			r.Logger.Debug("server registration failed; retrying", "err", err)
@@ -63,9 +65,14 @@ func (r *Registrar) raiseEpoch(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	_, err := r.Store.Propose(ctx, r.Local.Identity.String(), nil, &commandv1.Command{
-		Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: &commandv1.RaiseEpoch{Epoch: epoch}},
-	})
+	op := &commandv1.RaiseEpoch{Epoch: epoch}
+	if name, pending := r.Raft.PendingRepair(); pending {
+		op.RepairedBy = new("")
+		if name != "" {
+			*op.RepairedBy = pki.ID{Cluster: r.Local.Identity.Cluster, Role: pki.RoleOperator, Name: name}.String()
+		}
+	}
+	_, err := r.Store.Propose(ctx, r.Local.Identity.String(), nil, &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: op}})
 	return err
 }
 

@@ -52,7 +52,7 @@ func (hostPort) Network() string  { return "tcp" }
 func (a hostPort) String() string { return string(a) }
 
 // Fatal returns a channel that receives an error if this server has lost its
-// state, or a recovery has dropped it, and must exit.
+// state, or was dropped or denied, and must exit.
 func (d *Discovery) Fatal() <-chan error { return d.fatal }
 
 // updateStatus records whether a peer considers this server a member.
@@ -110,19 +110,6 @@ func (d *Discovery) fail(err error) {
 	select {
 	case d.fatal <- err:
 	default:
-	}
-}
-
-// stopIfDropped ends this server if peer was recovered without it. One peer's word is
-// enough, because the majority that this server knows may be the one that was given up.
-// If both were recovered, the later recovery stands.
-func (d *Discovery) stopIfDropped(peer *peerv1.ServerInfo) {
-	if slices.Contains(peer.GetDropped(), d.cfg.Raft.ID()) && peer.GetEpoch() > d.cfg.Raft.Epoch() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.dropped = true
-		d.removed.Store(true)
-		d.fail(d.cfg.Raft.MarkDropped(peer.GetName()))
 	}
 }
 

@@ -32,6 +32,8 @@ type adapter struct {
 	restored func()
 	// record is called with the index of each applied entry, while mu is held. It may be nil.
 	record func(index uint64)
+	// lastApplied returns the highest index that record has seen, in any process. It may be nil.
+	lastApplied func() uint64
 
 	// storing is held from a snapshot's Persist to its Release, and during a restore. It is
 	// taken before mu.
@@ -62,6 +64,15 @@ func (a *adapter) Apply(l *raft.Log) any {
 	defer a.mu.Unlock()
 	a.delivered = l.Index
 	return a.applyLocked(l)
+}
+
+// applyAhead applies a committed entry that Raft will deliver later.
+func (a *adapter) applyAhead(l *raft.Log) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if l.Type == raft.LogCommand {
+		a.applyLocked(l)
+	}
 }
 
 func (a *adapter) applyLocked(l *raft.Log) any {
@@ -95,9 +106,9 @@ func (a *adapter) publish(index uint64) {
 	a.applied.advance(a.machine.Root().Revision(), index)
 }
 
-// setHalt stops applying, or resumes if h is nil. a.mu must be held.
+// setHalt stops applying, or resumes if h is nil. A fork is final. a.mu must be held.
 func (a *adapter) setHalt(h *Halt) {
-	if a.halt.Swap(h) != h {
+	if !a.halt.Load().IsFork() && a.halt.Swap(h) != h {
 		a.haltChanged(h)
 	}
 }
@@ -151,6 +162,9 @@ func (a *adapter) Restore(r io.ReadCloser) error {
 func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if h := a.halt.Load(); h.IsFork() {
+		return h
+	}
 	have := a.machine.Root()
 	r, err := fetch(have)
 	if err != nil {
@@ -166,6 +180,10 @@ func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error 
 	// Raft does not repeat the entries that it delivered during a halt, so the state must have them.
 	if got, want := fresh.Root().Position().Index, max(have.Position().Index, a.delivered); got < want {
 		return fmt.Errorf("remote state at index %d is behind local index %d", got, want)
+	}
+	if a.lastApplied != nil && fresh.Root().History().Lacks(have.History(), a.lastApplied()) {
+		a.setHalt(&Halt{Cause: errForked})
+		return errForked
 	}
 	if err := loadState(a.machine, fresh.Snapshot()); err != nil {
 		return fmt.Errorf("install remote state: %w", err)

@@ -127,7 +127,7 @@ func TestRecoverySkipsExactlyTheEntriesThatFail(t *testing.T) {
 		{[][]byte{good, bad}, []uint64{1, 2}, "no entry 1 that fails"},
 		{[][]byte{entry(t, newer), good}, []uint64{1}, "upgrade this server"},
 	} {
-		r := &recovery{adapter: newTestAdapter(), skip: tc.skip, sameMembers: true}
+		r := &replayer{adapter: newTestAdapter(), skip: tc.skip, sameMembers: true}
 		for i, data := range tc.log {
 			r.Apply(&raft.Log{Index: uint64(i + 1), Term: 1, Data: data})
 		}

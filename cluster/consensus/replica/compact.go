@@ -24,6 +24,7 @@ func (r *Replica) compactLoop() {
 		select {
 		case <-wake:
 		case <-tick.After(compactRetry):
+			r.warnIfUnrecorded(r.records.committed.sync())
 		case <-r.stop:
 			return
 		}
@@ -58,9 +59,10 @@ func (r *Replica) compact(force bool) (err error) {
 	return err
 }
 
-// noteStored wakes the goroutines that wait for entries from first on.
-func (r *Replica) noteStored(first uint64) {
-	r.commits.noteStored(first)
+// noteStored records new entries, and wakes the goroutines that wait for them.
+func (r *Replica) noteStored(logs []*raft.Log) {
+	r.recordStored(logs)
+	r.commits.noteStored(logs[0].Index)
 	if r.log.Oversized() {
 		select {
 		case r.oversized <- struct{}{}:

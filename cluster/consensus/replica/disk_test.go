@@ -64,7 +64,7 @@ func TestRecoverOnFullDisk(t *testing.T) {
 	m.overwrite(t, 1, 256<<10)
 	m.stop(t)
 	disktest.Fill(t, disk)
-	if err := Recover(m.cfg.DataDir, []Member{{ID: "self", Address: m.cfg.Advertise, Voter: true}}); err != nil {
+	if err := Recover(m.cfg.DataDir, Recovery{Members: []Member{{ID: "self", Address: m.cfg.Advertise, Voter: true}}}); err != nil {
 		t.Fatal(err)
 	}
 	m.restart(t)

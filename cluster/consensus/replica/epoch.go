@@ -22,8 +22,12 @@ const (
 	// epochFile holds the restore epoch that [Recover] chose. The server commits it through
 	// the log: survivors that each changed their own state could diverge.
 	epochFile = "recovery-epoch"
-	// droppedFile holds the name of the server whose recovery dropped this one.
-	droppedFile = "dropped-by"
+	// repairFile holds the epoch of the latest recovery that may have lost writes, and the name of its operator, if any.
+	repairFile = "recovered-by"
+	// droppedFile holds the name of the server that has told this one that it is out, and then deniedMarker
+	// if the reason is not a recovery.
+	droppedFile  = "dropped-by"
+	deniedMarker = " denied"
 )
 
 func loadEpoch(dir string) (uint64, error) { return loadNumber(filepath.Join(dir, epochFile)) }
@@ -56,6 +60,39 @@ func beginEpoch(dir string, epoch uint64) error {
 	return nil
 }
 
+// A repair is the content of repairFile.
+type repair struct {
+	epoch    uint64
+	operator string
+}
+
+func loadRepair(dir string) (r repair, err error) {
+	raw, err := os.ReadFile(filepath.Join(dir, repairFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return r, nil
+	}
+	if err != nil {
+		return r, err
+	}
+	epoch, operator, _ := strings.Cut(strings.TrimSpace(string(raw)), " ")
+	r.operator = operator
+	r.epoch, err = strconv.ParseUint(epoch, 10, 64)
+	if err != nil {
+		return r, fmt.Errorf("parse %s: %w", filepath.Join(dir, repairFile), err)
+	}
+	return r, nil
+}
+
+func (r repair) save(dir string) error {
+	return fsutil.WriteFile(filepath.Join(dir, repairFile), fmt.Appendln(nil, r.epoch, r.operator), 0o600)
+}
+
+// PendingRepair reports whether the state has yet to revoke the users' certificates after a recovery,
+// and returns the name of the operator to spare.
+func (r *Replica) PendingRepair() (operator string, pending bool) {
+	return r.repair.operator, r.repair.epoch > r.cfg.Machine.Root().Meta().GetRestoreEpoch()
+}
+
 // Epoch returns the restore epoch of the state, or the epoch of a recovery if it is higher and
 // so has yet to be committed.
 func (r *Replica) Epoch() uint64 {
@@ -67,9 +104,12 @@ func (r *Replica) ListDropped() []string {
 	return slices.DeleteFunc(slices.Clone(r.book.fenced), func(id string) bool { return !r.book.isFenced(raft.ServerID(id)) })
 }
 
-// MarkDropped records that the named server was recovered without this one, so that [Open]
+// MarkDropped records that the named server was recovered without this one, or knows it to be denied, so that [Open]
 // fails from now on. It returns the error with which the process must exit.
-func (r *Replica) MarkDropped(by string) error {
+func (r *Replica) MarkDropped(by string, denied bool) error {
+	if denied {
+		by += deniedMarker
+	}
 	r.SetSilent(true)
 	if err := fsutil.WriteFile(filepath.Join(r.cfg.DataDir, droppedFile), fmt.Appendln(nil, by), 0o600); err != nil {
 		r.cfg.Logger.Error("failed to record the removal; do not start this server again", "err", err)
@@ -89,6 +129,10 @@ func checkNotDropped(dir string) error {
 }
 
 func droppedError(dir, by string) error {
+	if name, denied := strings.CutSuffix(by, deniedMarker); denied {
+		return errs.Errorf(codes.FailedPrecondition, "%s reports that this server is denied", name).
+			WithHint(`empty %s, and follow "Replace a server" in docs/guides/upgrade.md`, dir)
+	}
 	return errs.Errorf(codes.FailedPrecondition, "the cluster was recovered on %s without this server", by).
 		WithHint("to add it again, empty %s and start it with `join` in its configuration", dir)
 }

@@ -18,7 +18,7 @@ func TestRecoveredServerRefusesLostMajority(t *testing.T) {
 	for _, m := range c {
 		m.stop(t)
 	}
-	if err := Recover(survivor.cfg.DataDir, []Member{{ID: "self", Address: survivor.cfg.Advertise, Voter: true}}); err != nil {
+	if err := Recover(survivor.cfg.DataDir, Recovery{Members: []Member{{ID: "self", Address: survivor.cfg.Advertise, Voter: true}}}); err != nil {
 		t.Fatal(err)
 	}
 	survivor.restart(t)

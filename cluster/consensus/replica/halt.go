@@ -5,14 +5,11 @@ package replica
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"trivet/fsm"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/sys/fsutil"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -22,6 +19,7 @@ import (
 // A halted replica keeps its last good state. It still stores entries and votes, so the others keep
 // their quorum. To its callers, it is like a replica that is cut off: it neither leads nor knows a leader.
 // A restart tries the entry again, and a snapshot from another server also ends the halt.
+// See [Halt.IsFork] for the exception.
 type Halt struct {
 	// Index identifies the entry. It is 0 if a snapshot could not be loaded.
 	Index uint64
@@ -50,6 +48,10 @@ func (h *Halt) Error() string {
 	switch {
 	case h.NeedsUpgrade():
 		return "cannot apply the log: " + h.Cause.Error()
+	case h.IsFork() && len(h.Operations) > 0:
+		return fmt.Sprintf("%s, such as %s from log entry %d on", h.Cause, strings.Join(h.Operations, ", "), h.Index)
+	case h.IsFork():
+		return h.Cause.Error()
 	case h.Index == 0:
 		return "cannot load a snapshot of the state"
 	case len(h.Operations) == 0:
@@ -81,49 +83,5 @@ func (r *Replica) reportHalt(h *Halt) {
 	select {
 	case r.haltChanged <- struct{}{}:
 	default:
-	}
-}
-
-// appliedFile holds the highest index that this server has applied. After an upgrade, the new build can
-// halt at an entry that the old one has acknowledged, and [Recover] must not skip that.
-const appliedFile = "last-applied"
-
-// An appliedRecord keeps appliedFile current. It overwrites a number of fixed width in place and does not
-// sync, which costs little and survives any end of the process. It is not safe for concurrent use.
-type appliedRecord struct {
-	file    *os.File
-	highest uint64
-	// previous is the highest index of earlier processes. It does not change.
-	previous uint64
-}
-
-func formatApplied(index uint64) []byte { return fmt.Appendf(nil, "%020d\n", index) }
-
-// openAppliedRecord returns the record in dataDir. The caller must close its file.
-func openAppliedRecord(dataDir string) (*appliedRecord, error) {
-	path := filepath.Join(dataDir, appliedFile)
-	highest, err := loadNumber(path)
-	if err == nil && highest == 0 {
-		err = fsutil.WriteFile(path, formatApplied(0), 0o600)
-	}
-	if err != nil {
-		return nil, err
-	}
-	file, err := os.OpenFile(path, os.O_WRONLY, 0)
-	return &appliedRecord{file: file, highest: highest, previous: highest}, err
-}
-
-// Replayed reports whether the state has all the entries that this server applied before it started. Until a
-// leader says what is committed, it has only those of its latest snapshot.
-func (r *Replica) Replayed() bool { return r.cfg.Machine.Root().Position().Index >= r.applied.previous }
-
-// recordApplied is called for each entry before it is acknowledged.
-func (r *Replica) recordApplied(index uint64) {
-	if index <= r.applied.highest {
-		return // the log is being replayed
-	}
-	r.applied.highest = index
-	if _, err := r.applied.file.WriteAt(formatApplied(index), 0); err != nil {
-		r.cfg.Logger.Warn("failed to record the last applied entry", "err", err)
 	}
 }

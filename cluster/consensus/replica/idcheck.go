@@ -120,6 +120,7 @@ type addressBook struct {
 	moved sync.Map
 	// fenced is the content of fencedFile.
 	fenced []string
+	halted func() *Halt
 }
 
 // SetSilent stops or resumes outgoing Raft RPCs, so that a removed server cannot disrupt the
@@ -130,6 +131,9 @@ func (r *Replica) SetSilent(on bool) { r.book.silent.Store(on) }
 func (b *addressBook) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	if b.silent.Load() {
 		return "", errors.New("this server was removed from the cluster")
+	}
+	if h := b.halted(); h.IsFork() {
+		return "", h
 	}
 	r := b.raft.Load()
 	if r == nil {

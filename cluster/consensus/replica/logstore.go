@@ -57,8 +57,8 @@ func (r *Replica) shutdownRaft() error {
 type trackedLog struct {
 	*logstore.Store
 	last atomic.Pointer[Position]
-	// stored, if set, receives the first index of each durable write.
-	stored func(first uint64)
+	// stored, if set, receives the entries of each durable write.
+	stored func([]*raft.Log)
 }
 
 // StoreLog stores one entry.
@@ -75,7 +75,7 @@ func (t *trackedLog) StoreLogs(logs []*raft.Log) error {
 	}
 	err := t.Store.StoreLogs(logs)
 	if err == nil && len(logs) > 0 && t.stored != nil {
-		t.stored(logs[0].Index)
+		t.stored(logs)
 	}
 	return err
 }

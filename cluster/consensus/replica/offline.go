@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -71,20 +72,28 @@ func openOffline(dataDir string) (*offline, error) {
 
 func (o *offline) close() error { return errors.Join(o.snaps.Close(), o.store.Close()) }
 
-// Recover forces a stopped server's configuration to members, which must include it
-// as a voter, and snapshots its whole log. It is for a cluster that has permanently
-// lost quorum; entries held only by the lost servers are lost. The server then
-// refuses Raft connections from the members that it has dropped, and raises the restore
-// epoch, so that nodes and clients refuse them too.
+// A Recovery says what [Recover] does.
+type Recovery struct {
+	// Members is the new configuration, which must include the server as a voter. The ID "self" stands
+	// for that server. Without members, the configuration stays as it is.
+	Members []Member
+	// Skip must list exactly the indexes of the entries that cannot be applied, which are left out. Indexes
+	// beyond the log are ignored. If that leaves nothing to do, the error is [ErrNothingToSkip].
+	Skip []uint64
+	// Operator is called before anything changes if writes may be lost, and so denials. It returns the name of
+	// the cluster's one operator whose certificates stay valid, or "". If it is nil, there is none.
+	Operator func(cluster string) (string, error)
+	// Revoke calls Operator even if no write can be lost.
+	Revoke bool
+}
+
+// Recover forces a stopped server's configuration, and snapshots its whole log. It is for a
+// cluster that has permanently lost quorum; entries held only by the lost servers are lost.
+// The server then refuses Raft connections from the members that it has dropped, and raises
+// the restore epoch, so that nodes and clients refuse them too.
 //
 // A crash leaves either the old or the new configuration.
-//
-// The member ID "self" stands for the server that owns dataDir. Without members, the
-// configuration stays as it is.
-//
-// skip must list exactly the indexes of the entries that cannot be applied, which are left out. Indexes
-// beyond the log are ignored. If that leaves nothing to do, the error is [ErrNothingToSkip].
-func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
+func Recover(dataDir string, r Recovery) (err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
 		return fmt.Errorf("recover: %w", err)
@@ -94,27 +103,16 @@ func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 	if err != nil {
 		return fmt.Errorf("recover: %w", err)
 	}
-	var conf raft.Configuration
-	self := false
-	for _, m := range members {
-		if m.ID == "self" {
-			m.ID = o.id.id
-		}
-		suffrage := raft.Nonvoter
-		if m.Voter {
-			suffrage = raft.Voter
-			self = self || m.ID == o.id.id
-		}
-		conf.Servers = append(conf.Servers, raft.Server{
-			Suffrage: suffrage,
-			ID:       raft.ServerID(m.ID),
-			Address:  raft.ServerAddress(m.Address),
-		})
+	conf, err := r.chooseConfiguration(o.id.id, latest)
+	if err != nil {
+		return fmt.Errorf("recover %s: %w", dataDir, err)
 	}
-	if len(members) == 0 {
-		conf.Servers = latest
-	} else if !self {
-		return fmt.Errorf("recover: the server of %s, %s, is not among the voters", dataDir, o.id.id)
+	revoke, operator := r.Revoke || !keepsMajority(latest, conf), ""
+	if revoke && r.Operator != nil {
+		cluster, _ := os.ReadFile(filepath.Join(dataDir, clusterFile)) // no identity belongs to a cluster without a name
+		if operator, err = r.Operator(strings.TrimSpace(string(cluster))); err != nil {
+			return err
+		}
 	}
 	if o.store.Full() {
 		makeRoom(o.store, o.snaps)
@@ -123,8 +121,8 @@ func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 		return fmt.Errorf("recover: %w", err)
 	}
 	machine := fsm.New(fsm.Options{RingSize: 1})
-	a := &recovery{adapter: &adapter{machine: machine, applied: new(waitList), haltChanged: func(*Halt) {}}, skip: skip}
-	a.sameMembers = len(members) == 0
+	a := &replayer{adapter: &adapter{machine: machine, applied: new(waitList), haltChanged: func(*Halt) {}}, skip: r.Skip}
+	a.sameMembers = len(r.Members) == 0
 	a.lastApplied, err = loadNumber(filepath.Join(dataDir, appliedFile))
 	if err != nil {
 		return fmt.Errorf("recover: %w", err)
@@ -135,15 +133,48 @@ func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 		return fmt.Errorf("recover: %w", cmp.Or(a.refusal, err))
 	}
 	// The lost servers may have reached epochs that this one missed. The Unix time exceeds them.
-	if err := beginEpoch(dataDir, max(machine.Root().Meta().GetRestoreEpoch()+1, uint64(time.Now().Unix()))); err != nil {
+	epoch := max(machine.Root().Meta().GetRestoreEpoch()+1, uint64(time.Now().Unix()))
+	if revoke {
+		err = repair{epoch, operator}.save(dataDir)
+	}
+	if err := errors.Join(err, beginEpoch(dataDir, epoch)); err != nil {
 		return fmt.Errorf("recover: %w", err)
 	}
 	return nil
 }
 
-// A recovery is the state machine of [Recover]. It goes on after an entry that fails, in order to
+// chooseConfiguration returns the configuration of server self, which has had latest until now.
+func (r Recovery) chooseConfiguration(self string, latest []raft.Server) (conf raft.Configuration, err error) {
+	if len(r.Members) == 0 {
+		return raft.Configuration{Servers: latest}, nil
+	}
+	err = fmt.Errorf("its server, %s, is not among the voters", self)
+	for _, m := range r.Members {
+		if m.ID == "self" {
+			m.ID = self
+		}
+		suffrage := raft.Nonvoter
+		if m.Voter {
+			suffrage = raft.Voter
+		}
+		if m.Voter && m.ID == self {
+			err = nil
+		}
+		conf.Servers = append(conf.Servers, raft.Server{Suffrage: suffrage, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
+	}
+	return conf, err
+}
+
+// keepsMajority reports whether next has one of every majority of the voters among servers, and so every committed entry.
+func keepsMajority(servers []raft.Server, next raft.Configuration) bool {
+	voters := slices.DeleteFunc(slices.Clone(servers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	lost := slices.DeleteFunc(slices.Clone(voters), func(s raft.Server) bool { return hasServer(next, s.ID) })
+	return len(lost) <= len(voters)/2
+}
+
+// A replayer is the state machine of [Recover]. It goes on after an entry that fails, in order to
 // find all of them, but yields a snapshot only if those are the entries that the operator has named.
-type recovery struct {
+type replayer struct {
 	*adapter
 	skip []uint64
 	// lastApplied is the content of appliedFile.
@@ -156,7 +187,7 @@ type recovery struct {
 }
 
 // Apply implements raft.FSM.
-func (r *recovery) Apply(l *raft.Log) any {
+func (r *replayer) Apply(l *raft.Log) any {
 	before := r.machine.Snapshot()
 	r.adapter.Apply(l)
 	h := r.halt.Load()
@@ -174,7 +205,7 @@ func (r *recovery) Apply(l *raft.Log) any {
 }
 
 // Snapshot implements raft.FSM.
-func (r *recovery) Snapshot() (raft.FSMSnapshot, error) {
+func (r *replayer) Snapshot() (raft.FSMSnapshot, error) {
 	r.refusal = r.checkSkipped()
 	if r.refusal == nil && r.sameMembers && len(r.failed) == 0 {
 		r.refusal = ErrNothingToSkip // a snapshot would commit entries that the others may never have had
@@ -185,7 +216,7 @@ func (r *recovery) Snapshot() (raft.FSMSnapshot, error) {
 	return r.adapter.Snapshot()
 }
 
-func (r *recovery) checkSkipped() error {
+func (r *replayer) checkSkipped() error {
 	if h := r.halt.Load(); h != nil {
 		return fmt.Errorf("%w: %w", h, h.Cause)
 	}

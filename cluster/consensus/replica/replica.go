@@ -43,18 +43,19 @@ type Replica struct {
 	snapshots     *logstore.Snapshots
 	tracked       *trackedLog
 	adapter       *adapter
-	applied       *appliedRecord // guarded by adapter.mu
+	records       records
 	commits       *commitNotice
 	proposer      *proposer
 	clock         *steadyClock
 	confirmer     *confirmer
 	confirmations *Rounds[uint64] // of the leader's term
 	book          *addressBook
-	rollbacks     *rollbackDetector
+	guard         *forkGuard
 	hasState      bool
 	fresh         bool
 	// recoveryEpoch is the content of epochFile, or 0.
 	recoveryEpoch uint64
+	repair        repair
 
 	oversized   chan struct{} // signaled when the log is due for compaction
 	notify      chan bool
@@ -129,12 +130,10 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 			return nil, fmt.Errorf("undo an interrupted bootstrap in %s: %w", dir, err)
 		}
 	}
-	fenced, err := loadFenced(cfg.DataDir)
-	if err != nil {
-		return nil, err
-	}
-	epoch, err := loadEpoch(cfg.DataDir)
-	if err != nil {
+	fenced, fencedErr := loadFenced(cfg.DataDir)
+	epoch, epochErr := loadEpoch(cfg.DataDir)
+	repair, repairErr := loadRepair(cfg.DataDir)
+	if err := errors.Join(fencedErr, epochErr, repairErr); err != nil {
 		return nil, err
 	}
 	hasState, err := raft.HasExistingState(store, store, snaps)
@@ -144,14 +143,15 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	if err := bindID(cfg.DataDir, dir, self, hasState); err != nil {
 		return nil, err
 	}
-	applied, err := openAppliedRecord(cfg.DataDir)
+	records, err := openRecords(cfg.DataDir)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &Replica{
 		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated, recoveryEpoch: epoch,
-		applied:     applied,
+		repair:      repair,
+		records:     records,
 		closing:     ctx.Done(),
 		clock:       new(steadyClock),
 		commits:     &commitNotice{wake: make(chan struct{}, 1)},
@@ -166,7 +166,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.tracked = &trackedLog{Store: store, stored: r.noteStored}
 	r.adapter = &adapter{
 		machine: cfg.Machine, applied: new(waitList), haltChanged: r.reportHalt, tracked: r.tracked, restored: r.dropSuperseded,
-		record: r.recordApplied,
+		record: r.recordApplied, lastApplied: records.applied.highest.Load,
 	}
 	stable := &markingStore{StableStore: store, mark: func() error {
 		if !self.pristine {
@@ -177,21 +177,24 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		}
 		return nil
 	}}
-	book := &addressBook{fenced: fenced}
+	book := &addressBook{fenced: fenced, halted: r.Halted}
 	r.book = book
 	r.transport = transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: &idCheckLayer{StreamLayer: cfg.Stream, self: id, fenced: book.isFenced, log: cfg.Logger}, ServerAddressProvider: book,
 		MaxPool: transportPool, MaxRPCsInFlight: 1, Timeout: transportTimeout,
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
-	r.rollbacks = &rollbackDetector{logger: cfg.Logger}
-	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, withhold: r.withheld.Load}
+	sender := &resendingTransport{transport: r.transport, book: book, withhold: r.withheld.Load}
+	r.guard = &forkGuard{resendingTransport: sender, checked: make(chan raft.RPC), halted: r.Halted}
 	err = store.Serve(r.reportFatal, func() (err error) {
-		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, sender)
+		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, r.guard)
+		if err == nil {
+			r.replay(records.applied.previous)
+		}
 		return err
 	})
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("start Raft: %w", err), r.transport.Close(), applied.file.Close())
+		return nil, errors.Join(fmt.Errorf("start Raft: %w", err), r.transport.Close(), records.close())
 	}
 	book.raft.Store(r.raft)
 	r.proposer = newProposer(r.raft, r.clock)
@@ -205,7 +208,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 }
 
 func (r *Replica) startLoops(ctx context.Context) {
-	for _, loop := range []func(){r.monitor, r.applyNotices, r.compactLoop, r.keepTime, r.watchContact} {
+	for _, loop := range []func(){r.screenRequests, r.monitor, r.applyNotices, r.compactLoop, r.keepTime, r.watchContact} {
 		panics.Go(ctx, &r.wg, func(context.Context) { loop() })
 	}
 }
@@ -245,7 +248,7 @@ func (r *Replica) Close() error {
 	}
 	// Closing the transport leaves its idle connections open.
 	r.transport.CloseStreams()
-	return errors.Join(err, r.transport.Close(), r.snapshots.Close(), r.log.Close(), r.applied.file.Close())
+	return errors.Join(err, r.transport.Close(), r.snapshots.Close(), r.log.Close(), r.records.close())
 }
 
 // waitClosed reports whether ch is closed within d.

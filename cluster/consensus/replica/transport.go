@@ -83,7 +83,6 @@ type resendingTransport struct {
 	withhold func() bool
 	// installed maps a server's ID to the last installation that it confirmed.
 	installed sync.Map
-	rollbacks *rollbackDetector
 }
 
 // An installation is a snapshot at index that a follower stored in a leader's term.
@@ -126,11 +125,7 @@ func (t *resendingTransport) AppendEntries(
 	sent := t.waiveCheck(id, args)
 	t.waitWhileWithheld(id, args.Term)
 	for attempt := 0; ; attempt++ {
-		acknowledged := t.rollbacks.acknowledged(id, args.Term)
 		err := t.transport.AppendEntries(id, target, sent, resp)
-		if err == nil {
-			t.rollbacks.observe(id, target, acknowledged, args, resp)
-		}
 		if err == nil || heartbeat {
 			return err
 		}

@@ -5,16 +5,12 @@ package replica
 import (
 	"errors"
 	"net"
-	"os"
-	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-
-	"trivet/test/kit/wait"
 )
 
 // tcp is a raft.StreamLayer.
@@ -136,47 +132,10 @@ func TestFormerLeaderStopsResending(t *testing.T) {
 	m, follower := c.leader(t), raft.ServerID(c.follower(t).ID())
 	closed := newPeer(listen(t, "127.0.0.1:0"))
 	closed.kill(t)
-	sender := &resendingTransport{
-		transport: transport{closed.transport}, book: m.book, withhold: m.withheld.Load,
-		rollbacks: &rollbackDetector{},
-	}
+	sender := &resendingTransport{transport: transport{closed.transport}, book: m.book, withhold: m.withheld.Load}
 	req := &raft.AppendEntriesRequest{Term: 0, PrevLogEntry: 7, LeaderCommitIndex: 7}
 	var resp raft.AppendEntriesResponse
 	if err := sender.AppendEntries(follower, "127.0.0.1:1", req, &resp); err == nil {
 		t.Errorf("a request that was not delivered got the response %+v, want an error", resp)
 	}
-}
-
-func TestRollbackOfAFollowerIsDetected(t *testing.T) {
-	c := testCluster{open(t, t.TempDir(), "127.0.0.1:0", nil), open(t, t.TempDir(), "127.0.0.1:0", nil), open(t, t.TempDir(), "127.0.0.1:0", nil)}
-	bootstrap(t, c...)
-	follower := c.follower(t)
-	c.checkConverged(t)
-	follower.stop(t)
-	old, copied := filepath.Join(t.TempDir(), "old"), follower.raft.LastIndex()
-	if err := os.CopyFS(old, os.DirFS(follower.cfg.DataDir)); err != nil {
-		t.Fatal(err)
-	}
-	follower.restart(t)
-	// The follower can apply an entry before the leader has its acknowledgment.
-	wait.Until(t, "the follower has acknowledged an entry that the copy lacks", func() bool {
-		leader := c.leader(t)
-		leader.write(t, "later", 1)
-		return leader.rollbacks.acknowledged(raft.ServerID(follower.ID()), leader.Term()) > copied
-	})
-	c.checkConverged(t)
-	for _, m := range c {
-		if r := m.LastRollback(); r != nil {
-			t.Fatalf("LastRollback() = %+v after a plain restart", r)
-		}
-	}
-
-	follower.stop(t)
-	follower.cfg.DataDir = old
-	follower.restart(t)
-	wait.Until(t, "the leader notices", func() bool { return c.leader(t).LastRollback() != nil })
-	if r := c.leader(t).LastRollback(); r.Address != follower.cfg.Advertise || r.Last >= r.Acknowledged {
-		t.Errorf("LastRollback() = %+v, want lost entries at %s", r, follower.cfg.Advertise)
-	}
-	c.checkConverged(t)
 }

@@ -99,6 +99,12 @@ func (k *keys) chooseRoot(published string) (string, error) {
 	return string(cert), err
 }
 
+// IsVolume reports whether dir is the data directory of a server on Kubernetes.
+func IsVolume(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, keysFile))
+	return err == nil
+}
+
 // loadKeys returns the keys saved in dir, or nil if there are none.
 func loadKeys(dir string) (*keys, error) {
 	path := filepath.Join(dir, keysFile)
@@ -132,7 +138,7 @@ func (in *Installation) fetchKeys(ctx context.Context) (*keys, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return in.ensureSecret(ctx, func() (*keys, error) {
-		switch published, _, err := in.readConfigMap(ctx); {
+		switch published, _, err := in.readConfigMap(ctx, kube.ClusterConfigMap); {
 		case err != nil:
 			return nil, err
 		case published.Data[kube.KeyCA] != "":

@@ -77,7 +77,7 @@ func (in *Installation) publish(ctx context.Context, clusterID string) error {
 }
 
 func (in *Installation) writeConfigMap(ctx context.Context, clusterID string) error {
-	cm, exists, err := in.readConfigMap(ctx)
+	cm, exists, err := in.readConfigMap(ctx, kube.ClusterConfigMap)
 	if err != nil {
 		return err
 	}
@@ -94,22 +94,26 @@ func (in *Installation) writeConfigMap(ctx context.Context, clusterID string) er
 		return nil
 	}
 	cm.Data = data
+	return in.saveConfigMap(ctx, cm, exists)
+}
+
+func (in *Installation) saveConfigMap(ctx context.Context, cm *corev1.ConfigMap, exists bool) error {
 	if exists {
 		return in.cfg.Client.Update(ctx, kubeapi.ConfigMaps, in.cfg.Namespace, cm.Name, cm)
 	}
 	return in.cfg.Client.Create(ctx, kubeapi.ConfigMaps, in.cfg.Namespace, cm)
 }
 
-// readConfigMap returns the ConfigMap, ready to be written. It has no data if it is
+// readConfigMap returns a ConfigMap, ready to be written. It has no data if it is
 // missing, or if an earlier release left it and it awaits garbage collection.
-func (in *Installation) readConfigMap(ctx context.Context) (cm *corev1.ConfigMap, exists bool, err error) {
+func (in *Installation) readConfigMap(ctx context.Context, name string) (cm *corev1.ConfigMap, exists bool, err error) {
 	// The ServiceAccount is the owner because it lives exactly as long as the release.
 	// Administrators recreate the StatefulSet to resize its volumes.
 	var owner corev1.ServiceAccount
 	if err := in.cfg.Client.Get(ctx, serviceAccounts, in.cfg.Namespace, serverAccount, &owner); err != nil {
 		return nil, false, err
 	}
-	cm = &corev1.ConfigMap{ObjectMeta: objectMeta(kube.ClusterConfigMap)}
+	cm = &corev1.ConfigMap{ObjectMeta: objectMeta(name)}
 	err = in.cfg.Client.Get(ctx, kubeapi.ConfigMaps, in.cfg.Namespace, cm.Name, cm)
 	if err != nil && !apierrors.IsNotFound(err) {
 		return nil, false, err
@@ -129,12 +133,12 @@ func (in *Installation) AllowBootstrap(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	cm, _, err := in.readConfigMap(ctx)
+	cm, _, err := in.readConfigMap(ctx, kube.ClusterConfigMap)
 	if err != nil || cm.Data[keyClusterID] == "" {
 		return err
 	}
 	return errs.New(codes.FailedPrecondition, "STATE_LOST", "all servers of cluster %s lost their volumes", cm.Data[keyClusterID]).
-		WithHint("restore the volumes, or start empty with `kubectl -n %s delete configmap %s`; %s",
+		WithHint("restore the volumes, or start new servers with `kubectl -n %s delete configmap %s`; %s",
 			in.cfg.Namespace, cm.Name, recoveryHint)
 }
 

@@ -64,7 +64,7 @@ func (s *Signer) issue(ctx context.Context, req *request) ([]byte, error) {
 	if seconds := spec.ExpirationSeconds; seconds != nil {
 		t.TTL = min(t.TTL, time.Duration(*seconds)*time.Second)
 	}
-	chain, err := s.cfg.Issue(t, spec.Request)
+	chain, err := s.cfg.Issue(ctx, t, spec.Request)
 	if err != nil {
 		return nil, err
 	}

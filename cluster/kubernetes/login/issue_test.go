@@ -1,6 +1,7 @@
 package login
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -15,7 +16,7 @@ import (
 func TestJobsOfOneUserLogInAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{
-			Issue: func(pki.Template, []byte) ([]byte, error) { return []byte("chain"), nil },
+			Issue: func(context.Context, pki.Template, []byte) ([]byte, error) { return []byte("chain"), nil },
 		})
 		logIn := func(user string) error {
 			req := new(request)

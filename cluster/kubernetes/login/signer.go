@@ -47,7 +47,7 @@ type Config struct {
 	// Check reports whether a user has an RBAC rule.
 	Check func(context.Context, kubeapi.User, kube.Rule) (bool, error)
 	// Issue signs a PEM CSR and returns the PEM chain.
-	Issue    func(t pki.Template, csr []byte) ([]byte, error)
+	Issue    func(ctx context.Context, t pki.Template, csr []byte) ([]byte, error)
 	Audit    *audit.Log
 	IsLeader func() bool
 	Logger   *slog.Logger

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 
@@ -32,6 +33,33 @@ type Revocations struct {
 	Issuers []string `json:"issuers,omitempty"`
 	// Kept lists the certificates of those issuers that remain valid.
 	Kept []string `json:"kept,omitempty"`
+	// Users revokes the certificates of users whose denial the cluster may have missed.
+	Users Distrust `json:"users,omitzero"`
+}
+
+// A Distrust revokes the earlier certificates of all users. See the message of that name in package commandv1.
+type Distrust struct {
+	Cutoff         int64  `json:"cutoff,omitempty"`
+	Operator       string `json:"operator,omitempty"`
+	OperatorCutoff int64  `json:"operatorCutoff,omitempty"`
+	Founding       bool   `json:"founding,omitempty"`
+	SparesOffline  bool   `json:"sparesOffline,omitempty"`
+}
+
+// revokes reports whether d revokes a verified leaf. It runs for each message of a stream, so it parses little.
+func (d Distrust) revokes(leaf *x509.Certificate) bool {
+	if d.Cutoff == 0 || len(leaf.URIs) != 1 || Generation(leaf) >= d.Cutoff {
+		return false
+	}
+	uri := leaf.URIs[0]
+	role, _, _ := strings.Cut(strings.TrimPrefix(uri.Path, "/"), "/")
+	switch {
+	case !Role(role).IsUser(), d.Founding && Role(role) == RoleOperator, d.SparesOffline && leaf.Subject.SerialNumber == "":
+		return false
+	case Fingerprint([]byte(spiffePrefix+uri.Host+uri.Path)) == d.Operator:
+		return Generation(leaf) < d.OperatorCutoff
+	}
+	return true
 }
 
 // Fingerprint returns the SHA-256 hash of data in hexadecimal.
@@ -51,22 +79,37 @@ func (r *Revocations) Encode() []byte {
 	return data
 }
 
-// Cutoff returns the time of the last denial of id in Unix nanoseconds, or 0.
-func (r *Revocations) Cutoff(id ID) int64 { return r.Cutoffs[Fingerprint([]byte(id.String()))] }
+// Cutoff returns the Template.Cutoff with which r accepts a certificate for id.
+func (r *Revocations) Cutoff(id ID) int64 {
+	if id.Role.IsUser() {
+		return max(r.lastDenial(id), r.Users.Cutoff)
+	}
+	return r.lastDenial(id)
+}
+
+func (r *Revocations) lastDenial(id ID) int64 { return r.Cutoffs[Fingerprint([]byte(id.String()))] }
 
 // Check returns an error with ReasonRevoked if r revokes a verified chain.
 func (r *Revocations) Check(chain []*x509.Certificate) error {
-	if len(chain) == 0 || len(r.Cutoffs)+len(r.Issuers) == 0 {
+	if len(chain) == 0 {
 		return nil
 	}
 	leaf := chain[0]
+	distrusted := r.Users.revokes(leaf)
+	if !distrusted && len(r.Cutoffs)+len(r.Issuers) == 0 {
+		return nil
+	}
 	id, err := CertID(leaf)
 	var cause string
 	switch {
 	case err != nil:
 		return err
-	case generationOf(leaf) < r.Cutoff(id):
+	case Generation(leaf) < r.lastDenial(id):
 		cause = "it was issued before the identity was denied"
+	case distrusted && r.Users.Founding:
+		cause = "it is older than the servers, which do not know the earlier denials"
+	case distrusted:
+		cause = "it was issued before the cluster was restored or recovered"
 	case r.hasRetiredIssuer(chain) && !slices.Contains(r.Kept, Fingerprint(leaf.Raw)):
 		cause = "its issuing CA was retired"
 	default:
@@ -82,8 +125,8 @@ func (r *Revocations) hasRetiredIssuer(chain []*x509.Certificate) bool {
 	})
 }
 
-// generationOf returns the Template.Cutoff of leaf or, without a cutoff, its time of issue.
-func generationOf(leaf *x509.Certificate) int64 {
+// Generation returns the Template.Cutoff of leaf or, without a cutoff, its time of issue.
+func Generation(leaf *x509.Certificate) int64 {
 	if cutoff, err := strconv.ParseInt(leaf.Subject.SerialNumber, 10, 64); err == nil {
 		return cutoff
 	}

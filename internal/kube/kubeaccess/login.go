@@ -68,12 +68,12 @@ func (l *Login) ReplaceRevoked(ctx context.Context) bool {
 	return l.Source.IsRevoked() && l.refresh(ctx) == nil
 }
 
-// KeepFresh logs in again whenever half of the certificate's lifetime has passed. It
+// KeepFresh logs in again whenever half of the certificate's lifetime has passed, or it is revoked. It
 // returns when ctx is done.
 func (l *Login) KeepFresh(ctx context.Context, log *slog.Logger) {
 	backoff := retry.Backoff{Min: refreshInterval, Max: time.Minute}
 	for delay := refreshInterval; retry.Sleep(ctx, delay) == nil; {
-		if isFresh(l.Source.Credentials()) {
+		if isFresh(l.Source.Credentials()) && !l.Source.IsRevoked() {
 			backoff.Reset()
 		} else if err := l.refresh(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("failed to log in again; retrying", "err", err, "hint", errs.From(err).Hint)

@@ -6,6 +6,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
+	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,7 +17,9 @@ import (
 
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/output/render"
 )
@@ -30,6 +35,9 @@ type recoveredView struct {
 	Backup  string       `json:"backup"`
 	Servers []memberView `json:"servers,omitempty"`
 	Skipped []uint64     `json:"skippedEntries,omitempty"`
+	// UsersRevoked is set if writes may be lost. Operator then names who keeps their certificates.
+	UsersRevoked bool   `json:"usersRevoked"`
+	Operator     string `json:"operator,omitempty"`
 }
 
 type memberView struct {
@@ -42,6 +50,8 @@ type recoverOptions struct {
 	force bool
 	// skip has the indexes of the log entries to leave out.
 	skip []uint
+	// operator is the name of the operator whose certificates stay valid.
+	operator string
 }
 
 func newRecoverCmd(a *cli.App) *cobra.Command {
@@ -59,10 +69,14 @@ uncommitted log entries become committed. Without --force, the command only
 shows where the server's log ends, so that you can choose the survivor with the
 most recent log.
 
+A lost write may have been a denial. The recovery therefore revokes all tokens,
+and the certificates of all users but the operator whom --operator names. On
+Kubernetes, users get new ones by themselves, and the flag is not needed.
+
 If "trivet doctor" reports a log entry that no server can apply, stop all
 servers. Then run this command on each of them with --skip-entries and without a
 list of servers. The membership does not change.`,
-		Example: `  trivet admin server recover self=192.0.2.1:7400 --dir /var/lib/trivet-server/data
+		Example: `  trivet admin server recover self=192.0.2.1:7400 --dir /var/lib/trivet-server/data --operator olga
   trivet admin server recover --skip-entries 57 --dir /var/lib/trivet-server/data`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, servers []string) error { return o.run(cmd.Context(), a, servers) },
@@ -70,6 +84,7 @@ list of servers. The membership does not change.`,
 	f := cmd.Flags()
 	f.StringVar(&o.dir, "dir", "", "Data `directory` of a stopped server")
 	f.UintSliceVar(&o.skip, "skip-entries", nil, "Skip the log entries with these `numbers`; use it if no server can apply them")
+	f.StringVar(&o.operator, "operator", "", "Keep the certificates of the operator with this `name` (default: that of the context)")
 	f.BoolVar(&o.force, "force", false, "Confirm that acknowledged writes may be lost")
 	_ = cmd.MarkFlagRequired("dir")
 	return cmd
@@ -92,19 +107,64 @@ func (o *recoverOptions) run(ctx context.Context, a *cli.App, servers []string) 
 	}
 	ctx, cancel := a.LocalTimeout(ctx, offlineTimeout)
 	defer cancel()
-	v.Backup, err = backup.Recover(ctx, o.dir, members, a.Now(), v.Skipped...)
+	var refusal error
+	chooseOperator := func(cluster string) (string, error) {
+		v.UsersRevoked = true
+		v.Operator, refusal = o.chooseOperator(a, cluster)
+		return v.Operator, refusal
+	}
+	recovery := replica.Recovery{Members: members, Skip: v.Skipped, Operator: chooseOperator, Revoke: o.operator != ""}
+	v.Backup, err = backup.Recover(ctx, o.dir, recovery, a.Now())
 	if errors.Is(err, replica.ErrNothingToSkip) {
 		v.Skipped = nil
 		return a.Printer().Resultf(v, "%s needs no repair, because its log ends before the entries %v; backup saved in %s",
 			v.DataDir, o.skip, v.Backup)
 	}
+	if refusal != nil {
+		_ = os.RemoveAll(v.Backup) // it equals the directory
+		return refusal
+	}
 	if err != nil {
 		return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("%s", cmp.Or(errs.From(err).Hint, unchangedHint))
+	}
+	if v.UsersRevoked {
+		a.Warn("the server may have missed a denial, so it will revoke all tokens and the certificates of " +
+			describeRevoked(v.Operator) + "; users must log in again")
 	}
 	if len(members) == 0 {
 		return a.Printer().Resultf(v, "recovered %s without the log entries %v; backup saved in %s", v.DataDir, o.skip, v.Backup)
 	}
 	return a.Printer().Resultf(v, "recovered %s with %d servers; backup saved in %s", v.DataDir, len(v.Servers), v.Backup)
+}
+
+// chooseOperator returns the name of the operator who repairs the cluster, or "" if none needs to keep a certificate.
+func (o *recoverOptions) chooseOperator(a *cli.App, cluster string) (string, error) {
+	operatorNamed := func(name string) pki.ID { return pki.ID{Cluster: cluster, Role: pki.RoleOperator, Name: name} }
+	if o.operator != "" {
+		id := operatorNamed(path.Base(o.operator))
+		if !slices.Contains([]string{id.Name, "operator/" + id.Name, id.String()}, o.operator) || id.Validate() != nil {
+			return "", render.Usagef("%q is not an operator of cluster %s", o.operator, cluster).
+				WithHint("nothing was changed; pass --operator NAME")
+		}
+		return id.Name, nil
+	}
+	if bootstrap.IsVolume(o.dir) {
+		return "", nil
+	}
+	if c, err := a.Context(); err == nil && c.Kubernetes == nil {
+		if src, err := cli.Credentials(c); err == nil && src.Credentials().ID == operatorNamed(src.Credentials().ID.Name) {
+			return src.Credentials().ID.Name, nil
+		}
+	}
+	return "", render.Usagef("the server may have missed a denial, so only one operator can keep their certificate").
+		WithHint("nothing was changed; name yourself with --operator NAME")
+}
+
+func describeRevoked(operator string) string {
+	if operator == "" {
+		return "all users"
+	}
+	return "all users but operator/" + operator
 }
 
 // parseMembers returns a voter for each ID=ADDRESS.

@@ -98,7 +98,7 @@ spec:
   validations:
     - expression: >-
         request.operation == 'CREATE'
-        ? object.metadata.name in ['trivet-ca', 'trivet-cluster']
+        ? object.metadata.name in ['trivet-ca', 'trivet-cluster', 'trivet-denials']
         : oldObject.spec.signerName == 'trivet.dev/user'
       message: trivet's servers may change only their own objects
 {{- range list "trivet-login" "trivet-server" }}

@@ -96,7 +96,7 @@ rules:
     verbs: [get]
   - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: [trivet-cluster]
+    resourceNames: [trivet-cluster, trivet-denials]
     verbs: [get, update]
   - apiGroups: [""]
     resources: [configmaps]

@@ -1041,7 +1041,9 @@ type InitCluster struct {
 	// 32 random bytes that key the payload hashes in the dedupe table.
 	DedupeKey []byte `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
 	// The initial value of MetaRow.restore_epoch.
-	RestoreEpoch  uint64 `protobuf:"varint,3,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
+	RestoreEpoch uint64 `protobuf:"varint,3,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
+	// The initial value of MetaRow.distrust, without its cutoff.
+	Distrust      *Distrust `protobuf:"bytes,4,opt,name=distrust,proto3" json:"distrust,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1097,6 +1099,13 @@ func (x *InitCluster) GetRestoreEpoch() uint64 {
 	return 0
 }
 
+func (x *InitCluster) GetDistrust() *Distrust {
+	if x != nil {
+		return x.Distrust
+	}
+	return nil
+}
+
 // Tick changes only the time. The leader proposes it after its clock has stepped.
 type Tick struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1138,7 +1147,10 @@ func (*Tick) Descriptor() ([]byte, []int) {
 type RaiseEpoch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The least value of MetaRow.restore_epoch.
-	Epoch         uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Set if writes may have been lost. It revokes all tokens, and all users'
+	// certificates but this operator's, who may be empty. Needs version 2.
+	RepairedBy    *string `protobuf:"bytes,2,opt,name=repaired_by,json=repairedBy,proto3,oneof" json:"repaired_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1178,6 +1190,13 @@ func (x *RaiseEpoch) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *RaiseEpoch) GetRepairedBy() string {
+	if x != nil && x.RepairedBy != nil {
+		return *x.RepairedBy
+	}
+	return ""
 }
 
 // PutServer registers a server process. It drops the stored results of the
@@ -3778,17 +3797,21 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x06writer\x18\x01 \x01(\tR\x06writer\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06lowest\x18\x03 \x01(\x04R\x06lowest\x12%\n" +
-	"\x0epayload_digest\x18\x04 \x01(\fR\rpayloadDigest\"p\n" +
+	"\x0epayload_digest\x18\x04 \x01(\fR\rpayloadDigest\"\xa9\x01\n" +
 	"\vInitCluster\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
 	"\n" +
 	"dedupe_key\x18\x02 \x01(\fR\tdedupeKey\x12#\n" +
-	"\rrestore_epoch\x18\x03 \x01(\x04R\frestoreEpoch\"\x06\n" +
-	"\x04Tick\"\"\n" +
+	"\rrestore_epoch\x18\x03 \x01(\x04R\frestoreEpoch\x127\n" +
+	"\bdistrust\x18\x04 \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\"\x06\n" +
+	"\x04Tick\"X\n" +
 	"\n" +
 	"RaiseEpoch\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\x8b\x01\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12$\n" +
+	"\vrepaired_by\x18\x02 \x01(\tH\x00R\n" +
+	"repairedBy\x88\x01\x01B\x0e\n" +
+	"\f_repaired_by\"\x8b\x01\n" +
 	"\tPutServer\x124\n" +
 	"\x06server\x18\x01 \x01(\v2\x1c.trivet.command.v1.ServerRowR\x06server\x121\n" +
 	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
@@ -4047,29 +4070,30 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
 	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
 	(*ReportCounts)(nil),        // 56: trivet.command.v1.ReportCounts
-	(*ServerRow)(nil),           // 57: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 58: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 59: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 60: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 61: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 62: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 63: trivet.command.v1.Review
-	(Disposition)(0),            // 64: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 65: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 66: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 67: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 68: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 69: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 70: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 71: trivet.command.v1.Limits
-	(Code)(0),                   // 72: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 73: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 74: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 75: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 76: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 77: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 78: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 79: trivet.command.v1.RolloutRow
+	(*Distrust)(nil),            // 57: trivet.command.v1.Distrust
+	(*ServerRow)(nil),           // 58: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 59: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 60: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 61: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 62: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 63: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 64: trivet.command.v1.Review
+	(Disposition)(0),            // 65: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 66: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 67: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 68: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 69: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 70: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 71: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 72: trivet.command.v1.Limits
+	(Code)(0),                   // 73: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 74: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 75: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 76: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 77: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 78: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 79: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 80: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -4122,47 +4146,48 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	54, // 47: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
 	55, // 48: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
 	56, // 49: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
-	57, // 50: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	58, // 51: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	59, // 52: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	60, // 53: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	43, // 54: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	61, // 55: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	62, // 56: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	63, // 57: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	64, // 58: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	65, // 59: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	66, // 60: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 61: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	67, // 62: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	67, // 63: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	68, // 64: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	44, // 65: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
-	69, // 66: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	37, // 67: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	69, // 68: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	70, // 69: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	71, // 70: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	71, // 71: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	72, // 72: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	42, // 73: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
-	73, // 74: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	74, // 75: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	66, // 76: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	67, // 77: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	75, // 78: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	76, // 79: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	57, // 80: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	69, // 81: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	70, // 82: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	77, // 83: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	78, // 84: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	79, // 85: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	86, // [86:86] is the sub-list for method output_type
-	86, // [86:86] is the sub-list for method input_type
-	86, // [86:86] is the sub-list for extension type_name
-	86, // [86:86] is the sub-list for extension extendee
-	0,  // [0:86] is the sub-list for field type_name
+	57, // 50: trivet.command.v1.InitCluster.distrust:type_name -> trivet.command.v1.Distrust
+	58, // 51: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	59, // 52: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	60, // 53: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	61, // 54: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	43, // 55: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	62, // 56: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	63, // 57: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	64, // 58: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	65, // 59: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	66, // 60: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	67, // 61: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 62: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	68, // 63: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	68, // 64: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	69, // 65: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	44, // 66: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
+	70, // 67: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	37, // 68: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	70, // 69: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	71, // 70: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	72, // 71: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	72, // 72: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	73, // 73: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	42, // 74: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	74, // 75: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	75, // 76: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	67, // 77: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	68, // 78: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	76, // 79: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	77, // 80: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	58, // 81: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	70, // 82: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	71, // 83: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	78, // 84: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	79, // 85: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	80, // 86: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	87, // [87:87] is the sub-list for method output_type
+	87, // [87:87] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4223,6 +4248,7 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_SetNodePresence)(nil),
 		(*Command_ReportCounts)(nil),
 	}
+	file_trivet_command_v1_command_proto_msgTypes[5].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}

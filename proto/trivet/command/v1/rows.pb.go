@@ -2725,7 +2725,9 @@ type MetaRow struct {
 	// it.
 	SteadyTime int64 `protobuf:"varint,7,opt,name=steady_time,json=steadyTime,proto3" json:"steady_time,omitempty"`
 	// The Command.clock_offset to which the deadlines in all rows refer.
-	ClockOffset   int64 `protobuf:"varint,12,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
+	ClockOffset int64 `protobuf:"varint,12,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
+	// Unset if the cluster has always known its denials.
+	Distrust      *Distrust `protobuf:"bytes,13,opt,name=distrust,proto3" json:"distrust,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2809,6 +2811,98 @@ func (x *MetaRow) GetClockOffset() int64 {
 	return 0
 }
 
+func (x *MetaRow) GetDistrust() *Distrust {
+	if x != nil {
+		return x.Distrust
+	}
+	return nil
+}
+
+// Distrust revokes the earlier certificates of users, because the cluster may
+// have missed the denial of any of them.
+type Distrust struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Like IdentityRow.cutoff, for all users.
+	Cutoff int64 `protobuf:"varint,1,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
+	// The operator who has repaired the cluster, or empty.
+	Operator string `protobuf:"bytes,2,opt,name=operator,proto3" json:"operator,omitempty"`
+	// Replaces cutoff for that operator.
+	OperatorCutoff int64 `protobuf:"varint,3,opt,name=operator_cutoff,json=operatorCutoff,proto3" json:"operator_cutoff,omitempty"`
+	// Set while the cluster has not been restored or recovered. It may have the
+	// CA of an earlier one, and spares all operators, so that one can restore it.
+	Founding bool `protobuf:"varint,4,opt,name=founding,proto3" json:"founding,omitempty"`
+	// Spares the certificates that were issued offline, because nothing shows
+	// that there was an earlier cluster.
+	SparesOffline bool `protobuf:"varint,5,opt,name=spares_offline,json=sparesOffline,proto3" json:"spares_offline,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Distrust) Reset() {
+	*x = Distrust{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Distrust) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Distrust) ProtoMessage() {}
+
+func (x *Distrust) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Distrust.ProtoReflect.Descriptor instead.
+func (*Distrust) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Distrust) GetCutoff() int64 {
+	if x != nil {
+		return x.Cutoff
+	}
+	return 0
+}
+
+func (x *Distrust) GetOperator() string {
+	if x != nil {
+		return x.Operator
+	}
+	return ""
+}
+
+func (x *Distrust) GetOperatorCutoff() int64 {
+	if x != nil {
+		return x.OperatorCutoff
+	}
+	return 0
+}
+
+func (x *Distrust) GetFounding() bool {
+	if x != nil {
+		return x.Founding
+	}
+	return false
+}
+
+func (x *Distrust) GetSparesOffline() bool {
+	if x != nil {
+		return x.SparesOffline
+	}
+	return false
+}
+
 // Limits bounds the size of the state. A zero field selects the default.
 type Limits struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
@@ -2829,7 +2923,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +2935,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +2948,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Limits) GetSessionsPerIdentity() uint32 {
@@ -2954,7 +3048,7 @@ type KeyRow struct {
 
 func (x *KeyRow) Reset() {
 	*x = KeyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3060,7 @@ func (x *KeyRow) String() string {
 func (*KeyRow) ProtoMessage() {}
 
 func (x *KeyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3073,7 @@ func (x *KeyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRow.ProtoReflect.Descriptor instead.
 func (*KeyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KeyRow) GetId() string {
@@ -3092,7 +3186,7 @@ type PolicyRow struct {
 
 func (x *PolicyRow) Reset() {
 	*x = PolicyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3198,7 @@ func (x *PolicyRow) String() string {
 func (*PolicyRow) ProtoMessage() {}
 
 func (x *PolicyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3211,7 @@ func (x *PolicyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyRow.ProtoReflect.Descriptor instead.
 func (*PolicyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PolicyRow) GetName() string {
@@ -3257,13 +3351,16 @@ type SnapshotHeader struct {
 	Meta     *MetaRow               `protobuf:"bytes,6,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The highest command version applied.
 	CommandVersion uint32 `protobuf:"varint,7,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The latest leaders whose entries the state has, oldest first. It may be
+	// empty.
+	History       []*Reign `protobuf:"bytes,8,rep,name=history,proto3" json:"history,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3275,7 +3372,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3288,7 +3385,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -3340,6 +3437,85 @@ func (x *SnapshotHeader) GetCommandVersion() uint32 {
 	return 0
 }
 
+func (x *SnapshotHeader) GetHistory() []*Reign {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+// Reign is the run of entries that one leader has added to the log.
+type Reign struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Term  uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
+	// The time of the leader's first command, or 0 if that is unknown.
+	Began int64 `protobuf:"varint,2,opt,name=began,proto3" json:"began,omitempty"`
+	// The indexes of its first and last entry with commands. The latter is the
+	// largest number if an operator has restored a snapshot.
+	First         uint64 `protobuf:"varint,3,opt,name=first,proto3" json:"first,omitempty"`
+	Last          uint64 `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reign) Reset() {
+	*x = Reign{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reign) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reign) ProtoMessage() {}
+
+func (x *Reign) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reign.ProtoReflect.Descriptor instead.
+func (*Reign) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Reign) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *Reign) GetBegan() int64 {
+	if x != nil {
+		return x.Began
+	}
+	return 0
+}
+
+func (x *Reign) GetFirst() uint64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *Reign) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
 // SnapshotRecord holds one row.
 type SnapshotRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3353,7 +3529,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3365,7 +3541,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3378,7 +3554,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotRecord) GetTable() uint32 {
@@ -3416,7 +3592,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3428,7 +3604,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3441,7 +3617,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -3481,7 +3657,7 @@ type SnapshotFrame struct {
 
 func (x *SnapshotFrame) Reset() {
 	*x = SnapshotFrame{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3669,7 @@ func (x *SnapshotFrame) String() string {
 func (*SnapshotFrame) ProtoMessage() {}
 
 func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3682,7 @@ func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFrame.ProtoReflect.Descriptor instead.
 func (*SnapshotFrame) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SnapshotFrame) GetFrame() isSnapshotFrame_Frame {
@@ -3582,7 +3758,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3770,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3783,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeDrain) GetId() uint64 {
@@ -3655,7 +3831,7 @@ type RemovalRow struct {
 
 func (x *RemovalRow) Reset() {
 	*x = RemovalRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3843,7 @@ func (x *RemovalRow) String() string {
 func (*RemovalRow) ProtoMessage() {}
 
 func (x *RemovalRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3856,7 @@ func (x *RemovalRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovalRow.ProtoReflect.Descriptor instead.
 func (*RemovalRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{30}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RemovalRow) GetInterceptId() string {
@@ -3984,7 +4160,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\fDedupeResult\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x16\n" +
-	"\x06result\x18\x03 \x01(\fR\x06result\"\xf7\x01\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\"\xb0\x02\n" +
 	"\aMetaRow\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -3995,7 +4171,14 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x06limits\x18\x05 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x12\x1f\n" +
 	"\vsteady_time\x18\a \x01(\x03R\n" +
 	"steadyTime\x12!\n" +
-	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\"\x92\x03\n" +
+	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\x127\n" +
+	"\bdistrust\x18\r \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\"\xaa\x01\n" +
+	"\bDistrust\x12\x16\n" +
+	"\x06cutoff\x18\x01 \x01(\x03R\x06cutoff\x12\x1a\n" +
+	"\boperator\x18\x02 \x01(\tR\boperator\x12'\n" +
+	"\x0foperator_cutoff\x18\x03 \x01(\x03R\x0eoperatorCutoff\x12\x1a\n" +
+	"\bfounding\x18\x04 \x01(\bR\bfounding\x12%\n" +
+	"\x0espares_offline\x18\x05 \x01(\bR\rsparesOffline\"\x92\x03\n" +
 	"\x06Limits\x122\n" +
 	"\x15sessions_per_identity\x18\x01 \x01(\rR\x13sessionsPerIdentity\x126\n" +
 	"\x17intercepts_per_identity\x18\x02 \x01(\rR\x15interceptsPerIdentity\x128\n" +
@@ -4050,7 +4233,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\tallow_env\x18\x10 \x01(\bR\ballowEnv\x12\x1f\n" +
 	"\vallow_files\x18\x11 \x01(\bR\n" +
 	"allowFiles\x12#\n" +
-	"\rallow_observe\x18\x12 \x01(\bR\fallowObserve\"\xdf\x01\n" +
+	"\rallow_observe\x18\x12 \x01(\bR\fallowObserve\"\x93\x02\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
@@ -4058,7 +4241,13 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x04term\x18\x04 \x01(\x04R\x04term\x12\x16\n" +
 	"\x06schema\x18\x05 \x01(\rR\x06schema\x12.\n" +
 	"\x04meta\x18\x06 \x01(\v2\x1a.trivet.command.v1.MetaRowR\x04meta\x12'\n" +
-	"\x0fcommand_version\x18\a \x01(\rR\x0ecommandVersion\"T\n" +
+	"\x0fcommand_version\x18\a \x01(\rR\x0ecommandVersion\x122\n" +
+	"\ahistory\x18\b \x03(\v2\x18.trivet.command.v1.ReignR\ahistory\"[\n" +
+	"\x05Reign\x12\x12\n" +
+	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x14\n" +
+	"\x05began\x18\x02 \x01(\x03R\x05began\x12\x14\n" +
+	"\x05first\x18\x03 \x01(\x04R\x05first\x12\x12\n" +
+	"\x04last\x18\x04 \x01(\x04R\x04last\"T\n" +
 	"\x0eSnapshotRecord\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\rR\x05table\x12\x10\n" +
 	"\x03row\x18\x02 \x01(\fR\x03row\x12\x1a\n" +
@@ -4135,7 +4324,7 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                  // 0: trivet.command.v1.Code
 	(SessionKind)(0),           // 1: trivet.command.v1.SessionKind
@@ -4165,47 +4354,49 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(*DedupeRow)(nil),          // 25: trivet.command.v1.DedupeRow
 	(*DedupeResult)(nil),       // 26: trivet.command.v1.DedupeResult
 	(*MetaRow)(nil),            // 27: trivet.command.v1.MetaRow
-	(*Limits)(nil),             // 28: trivet.command.v1.Limits
-	(*KeyRow)(nil),             // 29: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),          // 30: trivet.command.v1.PolicyRow
-	(*SnapshotHeader)(nil),     // 31: trivet.command.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),     // 32: trivet.command.v1.SnapshotRecord
-	(*SnapshotTrailer)(nil),    // 33: trivet.command.v1.SnapshotTrailer
-	(*SnapshotFrame)(nil),      // 34: trivet.command.v1.SnapshotFrame
-	(*NodeDrain)(nil),          // 35: trivet.command.v1.NodeDrain
-	(*RemovalRow)(nil),         // 36: trivet.command.v1.RemovalRow
-	nil,                        // 37: trivet.command.v1.InterceptRow.EnvironmentEntry
-	nil,                        // 38: trivet.command.v1.InterceptRow.MountsEntry
-	nil,                        // 39: trivet.command.v1.InterceptRow.HeadersEntry
-	nil,                        // 40: trivet.command.v1.InterceptRow.MetadataEntry
-	nil,                        // 41: trivet.command.v1.NodeRow.MissingFeaturesEntry
-	nil,                        // 42: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                        // 43: trivet.command.v1.NodeRow.SandboxedPodsEntry
-	(*ClientInfo)(nil),         // 44: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),          // 45: trivet.command.v1.AgentInfo
-	(*InterceptSpec)(nil),      // 46: trivet.command.v1.InterceptSpec
-	(Disposition)(0),           // 47: trivet.command.v1.Disposition
-	(*PodReport)(nil),          // 48: trivet.command.v1.PodReport
+	(*Distrust)(nil),           // 28: trivet.command.v1.Distrust
+	(*Limits)(nil),             // 29: trivet.command.v1.Limits
+	(*KeyRow)(nil),             // 30: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),          // 31: trivet.command.v1.PolicyRow
+	(*SnapshotHeader)(nil),     // 32: trivet.command.v1.SnapshotHeader
+	(*Reign)(nil),              // 33: trivet.command.v1.Reign
+	(*SnapshotRecord)(nil),     // 34: trivet.command.v1.SnapshotRecord
+	(*SnapshotTrailer)(nil),    // 35: trivet.command.v1.SnapshotTrailer
+	(*SnapshotFrame)(nil),      // 36: trivet.command.v1.SnapshotFrame
+	(*NodeDrain)(nil),          // 37: trivet.command.v1.NodeDrain
+	(*RemovalRow)(nil),         // 38: trivet.command.v1.RemovalRow
+	nil,                        // 39: trivet.command.v1.InterceptRow.EnvironmentEntry
+	nil,                        // 40: trivet.command.v1.InterceptRow.MountsEntry
+	nil,                        // 41: trivet.command.v1.InterceptRow.HeadersEntry
+	nil,                        // 42: trivet.command.v1.InterceptRow.MetadataEntry
+	nil,                        // 43: trivet.command.v1.NodeRow.MissingFeaturesEntry
+	nil,                        // 44: trivet.command.v1.NodeRow.LabelsEntry
+	nil,                        // 45: trivet.command.v1.NodeRow.SandboxedPodsEntry
+	(*ClientInfo)(nil),         // 46: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),          // 47: trivet.command.v1.AgentInfo
+	(*InterceptSpec)(nil),      // 48: trivet.command.v1.InterceptSpec
+	(Disposition)(0),           // 49: trivet.command.v1.Disposition
+	(*PodReport)(nil),          // 50: trivet.command.v1.PodReport
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	44, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
-	45, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
+	46, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
+	47, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	46, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
-	47, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
+	48, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
+	49, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
-	37, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
-	38, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
-	39, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
-	40, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	48, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
-	41, // 12: trivet.command.v1.NodeRow.missing_features:type_name -> trivet.command.v1.NodeRow.MissingFeaturesEntry
-	42, // 13: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
-	35, // 14: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
+	39, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
+	40, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
+	41, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
+	42, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
+	50, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
+	43, // 12: trivet.command.v1.NodeRow.missing_features:type_name -> trivet.command.v1.NodeRow.MissingFeaturesEntry
+	44, // 13: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
+	37, // 14: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
 	11, // 15: trivet.command.v1.NodeRow.upstream_agent:type_name -> trivet.command.v1.UpstreamAgent
 	10, // 16: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
-	43, // 17: trivet.command.v1.NodeRow.sandboxed_pods:type_name -> trivet.command.v1.NodeRow.SandboxedPodsEntry
+	45, // 17: trivet.command.v1.NodeRow.sandboxed_pods:type_name -> trivet.command.v1.NodeRow.SandboxedPodsEntry
 	10, // 18: trivet.command.v1.RemovedNodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
 	13, // 19: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
 	12, // 20: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
@@ -4219,16 +4410,18 @@ var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	17, // 28: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
 	22, // 29: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
 	26, // 30: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	28, // 31: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	27, // 32: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	31, // 33: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	32, // 34: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	33, // 35: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	29, // 31: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	28, // 32: trivet.command.v1.MetaRow.distrust:type_name -> trivet.command.v1.Distrust
+	27, // 33: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	33, // 34: trivet.command.v1.SnapshotHeader.history:type_name -> trivet.command.v1.Reign
+	32, // 35: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	34, // 36: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	35, // 37: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	38, // [38:38] is the sub-list for method output_type
+	38, // [38:38] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -4237,7 +4430,7 @@ func file_trivet_command_v1_rows_proto_init() {
 		return
 	}
 	file_trivet_command_v1_sessions_proto_init()
-	file_trivet_command_v1_rows_proto_msgTypes[28].OneofWrappers = []any{
+	file_trivet_command_v1_rows_proto_msgTypes[30].OneofWrappers = []any{
 		(*SnapshotFrame_Header)(nil),
 		(*SnapshotFrame_Record)(nil),
 		(*SnapshotFrame_Trailer)(nil),
@@ -4248,7 +4441,7 @@ func file_trivet_command_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   38,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -14,9 +14,9 @@ import (
 	reflect "reflect"
 	sync "sync"
 	manager "trivet/proto/telepresence/manager"
-	v11 "trivet/proto/trivet/command/v1"
+	v1 "trivet/proto/trivet/command/v1"
 	v12 "trivet/proto/trivet/node/v1"
-	v1 "trivet/proto/trivet/operator/v1"
+	v11 "trivet/proto/trivet/operator/v1"
 	unsafe "unsafe"
 )
 
@@ -61,7 +61,11 @@ type ServerInfo struct {
 	// IDs of the members that reach this server, but that it cannot reach.
 	Unreachable []string `protobuf:"bytes,14,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
 	// Equal for servers that share a kernel. Empty if unknown.
-	Machine       string `protobuf:"bytes,15,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine string `protobuf:"bytes,15,opt,name=machine,proto3" json:"machine,omitempty"`
+	// Whether the server keeps acknowledged writes that the leader has lost.
+	Forked bool `protobuf:"varint,17,opt,name=forked,proto3" json:"forked,omitempty"`
+	// The denials that the server knows, if it has forked.
+	Denials       []*v1.IdentityRow `protobuf:"bytes,18,rep,name=denials,proto3" json:"denials,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -208,6 +212,20 @@ func (x *ServerInfo) GetMachine() string {
 	return ""
 }
 
+func (x *ServerInfo) GetForked() bool {
+	if x != nil {
+		return x.Forked
+	}
+	return false
+}
+
+func (x *ServerInfo) GetDenials() []*v1.IdentityRow {
+	if x != nil {
+		return x.Denials
+	}
+	return nil
+}
+
 // HelloRequest is the request of Hello.
 type HelloRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -266,7 +284,12 @@ type HelloResponse struct {
 	// Why the receiver is not ready. Empty if it is.
 	Problem string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The receiver's position in the Raft log.
-	Indexes       *v1.LogIndexes `protobuf:"bytes,5,opt,name=indexes,proto3" json:"indexes,omitempty"`
+	Indexes *v11.LogIndexes `protobuf:"bytes,5,opt,name=indexes,proto3" json:"indexes,omitempty"`
+	// The origin of the receiver's state, if it is the leader.
+	History []*v1.Reign `protobuf:"bytes,6,rep,name=history,proto3" json:"history,omitempty"`
+	// When the caller's identity was denied, or 0. A caller that is denied, or
+	// whose certificate is revoked, learns only whether it is out.
+	DeniedAt      int64 `protobuf:"varint,7,opt,name=denied_at,json=deniedAt,proto3" json:"denied_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -329,11 +352,25 @@ func (x *HelloResponse) GetProblem() string {
 	return ""
 }
 
-func (x *HelloResponse) GetIndexes() *v1.LogIndexes {
+func (x *HelloResponse) GetIndexes() *v11.LogIndexes {
 	if x != nil {
 		return x.Indexes
 	}
 	return nil
+}
+
+func (x *HelloResponse) GetHistory() []*v1.Reign {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+func (x *HelloResponse) GetDeniedAt() int64 {
+	if x != nil {
+		return x.DeniedAt
+	}
+	return 0
 }
 
 // ListBundlesRequest is the request of ListBundles.
@@ -432,7 +469,7 @@ func (x *ListBundlesResponse) GetDigests() []string {
 type ProposeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Between 1 and 256 commands.
-	Commands      []*v11.Command `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
+	Commands      []*v1.Command `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -467,7 +504,7 @@ func (*ProposeRequest) Descriptor() ([]byte, []int) {
 	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *ProposeRequest) GetCommands() []*v11.Command {
+func (x *ProposeRequest) GetCommands() []*v1.Command {
 	if x != nil {
 		return x.Commands
 	}
@@ -478,7 +515,7 @@ func (x *ProposeRequest) GetCommands() []*v11.Command {
 type ProposeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One result per command, in order.
-	Results []*v11.Result `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	Results []*v1.Result `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	// A committed entry at or after the commands.
 	Committed     *LogPosition `protobuf:"bytes,2,opt,name=committed,proto3" json:"committed,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -515,7 +552,7 @@ func (*ProposeResponse) Descriptor() ([]byte, []int) {
 	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *ProposeResponse) GetResults() []*v11.Result {
+func (x *ProposeResponse) GetResults() []*v1.Result {
 	if x != nil {
 		return x.Results
 	}
@@ -2226,9 +2263,11 @@ type RestoreChunk struct {
 	// The next bytes of the archive.
 	Data []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	// See trivet.operator.v1.SnapshotChunk.
-	NewKeys       bool `protobuf:"varint,3,opt,name=new_keys,json=newKeys,proto3" json:"new_keys,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NewKeys bool `protobuf:"varint,3,opt,name=new_keys,json=newKeys,proto3" json:"new_keys,omitempty"`
+	// See trivet.command.v1.Distrust.
+	OperatorCutoff int64 `protobuf:"varint,4,opt,name=operator_cutoff,json=operatorCutoff,proto3" json:"operator_cutoff,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RestoreChunk) Reset() {
@@ -2280,6 +2319,13 @@ func (x *RestoreChunk) GetNewKeys() bool {
 		return x.NewKeys
 	}
 	return false
+}
+
+func (x *RestoreChunk) GetOperatorCutoff() int64 {
+	if x != nil {
+		return x.OperatorCutoff
+	}
+	return 0
 }
 
 // RestoreResponse is the response of Restore.
@@ -2389,7 +2435,7 @@ type HealthResponse struct {
 	// The responding server.
 	Server *ServerInfo `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
 	// Results of its local checks, without kind and target.
-	Checks []*v1.Finding `protobuf:"bytes,2,rep,name=checks,proto3" json:"checks,omitempty"`
+	Checks []*v11.Finding `protobuf:"bytes,2,rep,name=checks,proto3" json:"checks,omitempty"`
 	// Why it is not ready, or empty.
 	Problem string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
 	// Revision of its state.
@@ -2443,7 +2489,7 @@ func (x *HealthResponse) GetServer() *ServerInfo {
 	return nil
 }
 
-func (x *HealthResponse) GetChecks() []*v1.Finding {
+func (x *HealthResponse) GetChecks() []*v11.Finding {
 	if x != nil {
 		return x.Checks
 	}
@@ -2725,7 +2771,7 @@ var File_trivet_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x19trivet/node/v1/node.proto\x1a!trivet/operator/v1/diagnose.proto\x1a!trivet/operator/v1/operator.proto\"\xb4\x03\n" +
+	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a\x19trivet/node/v1/node.proto\x1a!trivet/operator/v1/diagnose.proto\x1a!trivet/operator/v1/operator.proto\"\x86\x04\n" +
 	"\n" +
 	"ServerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -2745,15 +2791,19 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\x05epoch\x18\x10 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\adropped\x18\r \x03(\tR\adropped\x12 \n" +
 	"\vunreachable\x18\x0e \x03(\tR\vunreachable\x12\x18\n" +
-	"\amachine\x18\x0f \x01(\tR\amachine\"B\n" +
+	"\amachine\x18\x0f \x01(\tR\amachine\x12\x16\n" +
+	"\x06forked\x18\x11 \x01(\bR\x06forked\x128\n" +
+	"\adenials\x18\x12 \x03(\v2\x1e.trivet.command.v1.IdentityRowR\adenials\"B\n" +
 	"\fHelloRequest\x122\n" +
-	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\xf1\x01\n" +
+	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\xc2\x02\n" +
 	"\rHelloResponse\x122\n" +
 	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\bR\x06member\x12@\n" +
 	"\rconfiguration\x18\x03 \x03(\v2\x1a.trivet.peer.v1.ServerInfoR\rconfiguration\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x128\n" +
-	"\aindexes\x18\x05 \x01(\v2\x1e.trivet.operator.v1.LogIndexesR\aindexes\"\x14\n" +
+	"\aindexes\x18\x05 \x01(\v2\x1e.trivet.operator.v1.LogIndexesR\aindexes\x122\n" +
+	"\ahistory\x18\x06 \x03(\v2\x18.trivet.command.v1.ReignR\ahistory\x12\x1b\n" +
+	"\tdenied_at\x18\a \x01(\x03R\bdeniedAt\"\x14\n" +
 	"\x12ListBundlesRequest\"?\n" +
 	"\x13ListBundlesResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
@@ -2872,11 +2922,12 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\fmin_revision\x18\x01 \x01(\x04R\vminRevision\" \n" +
 	"\n" +
 	"StateChunk\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"Y\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\x82\x01\n" +
 	"\fRestoreChunk\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x19\n" +
-	"\bnew_keys\x18\x03 \x01(\bR\anewKeys\"R\n" +
+	"\bnew_keys\x18\x03 \x01(\bR\anewKeys\x12'\n" +
+	"\x0foperator_cutoff\x18\x04 \x01(\x03R\x0eoperatorCutoff\"R\n" +
 	"\x0fRestoreResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12#\n" +
 	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpoch\")\n" +
@@ -2966,44 +3017,48 @@ var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*NodeCopy)(nil),                // 41: trivet.peer.v1.NodeCopy
 	(*StageSealKeyRequest)(nil),     // 42: trivet.peer.v1.StageSealKeyRequest
 	(*StageSealKeyResponse)(nil),    // 43: trivet.peer.v1.StageSealKeyResponse
-	(*v1.LogIndexes)(nil),           // 44: trivet.operator.v1.LogIndexes
-	(*v11.Command)(nil),             // 45: trivet.command.v1.Command
-	(*v11.Result)(nil),              // 46: trivet.command.v1.Result
-	(*manager.DialRequest)(nil),     // 47: telepresence.manager.DialRequest
-	(*manager.DNSRequest)(nil),      // 48: telepresence.manager.DNSRequest
-	(*manager.DNSResponse)(nil),     // 49: telepresence.manager.DNSResponse
-	(*v1.Finding)(nil),              // 50: trivet.operator.v1.Finding
-	(*v12.ReportHealthRequest)(nil), // 51: trivet.node.v1.ReportHealthRequest
+	(*v1.IdentityRow)(nil),          // 44: trivet.command.v1.IdentityRow
+	(*v11.LogIndexes)(nil),          // 45: trivet.operator.v1.LogIndexes
+	(*v1.Reign)(nil),                // 46: trivet.command.v1.Reign
+	(*v1.Command)(nil),              // 47: trivet.command.v1.Command
+	(*v1.Result)(nil),               // 48: trivet.command.v1.Result
+	(*manager.DialRequest)(nil),     // 49: telepresence.manager.DialRequest
+	(*manager.DNSRequest)(nil),      // 50: telepresence.manager.DNSRequest
+	(*manager.DNSResponse)(nil),     // 51: telepresence.manager.DNSResponse
+	(*v11.Finding)(nil),             // 52: trivet.operator.v1.Finding
+	(*v12.ReportHealthRequest)(nil), // 53: trivet.node.v1.ReportHealthRequest
 }
 var file_trivet_peer_v1_peer_proto_depIdxs = []int32{
-	0,  // 0: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
-	0,  // 1: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
-	0,  // 2: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	44, // 3: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
-	45, // 4: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
-	46, // 5: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
-	7,  // 6: trivet.peer.v1.ProposeResponse.committed:type_name -> trivet.peer.v1.LogPosition
-	7,  // 7: trivet.peer.v1.ReadRevisionResponse.committed:type_name -> trivet.peer.v1.LogPosition
-	11, // 8: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
-	15, // 9: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
-	7,  // 10: trivet.peer.v1.AttachmentUpdate.committed:type_name -> trivet.peer.v1.LogPosition
-	47, // 11: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
-	48, // 12: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
-	49, // 13: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
-	24, // 14: trivet.peer.v1.ConfirmTermResponse.facts:type_name -> trivet.peer.v1.Facts
-	0,  // 15: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
-	0,  // 16: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	33, // 17: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
-	0,  // 18: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
-	50, // 19: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
-	40, // 20: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
-	41, // 21: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
-	51, // 22: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	44, // 0: trivet.peer.v1.ServerInfo.denials:type_name -> trivet.command.v1.IdentityRow
+	0,  // 1: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 2: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 3: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
+	45, // 4: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
+	46, // 5: trivet.peer.v1.HelloResponse.history:type_name -> trivet.command.v1.Reign
+	47, // 6: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
+	48, // 7: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
+	7,  // 8: trivet.peer.v1.ProposeResponse.committed:type_name -> trivet.peer.v1.LogPosition
+	7,  // 9: trivet.peer.v1.ReadRevisionResponse.committed:type_name -> trivet.peer.v1.LogPosition
+	11, // 10: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
+	15, // 11: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
+	7,  // 12: trivet.peer.v1.AttachmentUpdate.committed:type_name -> trivet.peer.v1.LogPosition
+	49, // 13: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
+	50, // 14: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
+	51, // 15: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	24, // 16: trivet.peer.v1.ConfirmTermResponse.facts:type_name -> trivet.peer.v1.Facts
+	0,  // 17: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 18: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
+	33, // 19: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
+	0,  // 20: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
+	52, // 21: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
+	40, // 22: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
+	41, // 23: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
+	53, // 24: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_trivet_peer_v1_peer_proto_init() }

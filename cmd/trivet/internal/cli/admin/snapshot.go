@@ -83,9 +83,9 @@ func newSnapshotRestoreCmd(a *cli.App) *cobra.Command {
 		Long: `The snapshot is verified before anything changes. Writes in progress fail, nodes
 reject assignments issued before the restore, and session expiry timers restart.
 
-A restore does not roll back denials, restrictions, tokens or key rotations. If
-you restore on new servers, however, such changes are lost if they were made
-after the snapshot. The command then prints a warning.
+A restore does not roll back denials, restrictions, tokens or key rotations. New
+servers cannot know those that came after the snapshot. A restore on them
+therefore revokes all tokens, and the certificates of all users but you.
 
 If the old CA was stolen or lost, restore on servers that have a new CA, and add
 --new-keys. The servers keep their CA, and discard the snapshot's keys, tokens
