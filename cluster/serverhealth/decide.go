@@ -101,11 +101,10 @@ func Decide(v View) Decision {
 	_, isOverdue := v.findFirst(v.Overdue, hungAfter)
 	works := !v.IsHalted() && !isOverdue
 	follows := works && v.hasLeader()
-	canForward := !v.CutOff && v.Silence < forwardWithin*v.Timeout
-	d.Serve = works && canForward && !v.DiskFailed && !v.hasStalledAlone(v.Facts)
+	d.Serve = works && v.canForward() && !v.DiskFailed && !v.hasStalledAlone(v.Facts)
 	d.Ready = follows && !v.CutOff && v.CaughtUp && !v.DiskFailed && v.PendingWrite < unreadyAfter*v.Timeout
 	d.RenewLeases = follows && v.CaughtUp
-	d.UseLastState = !d.Serve && v.isStranded()
+	d.UseLastState = v.isStranded()
 	d.Disconnect = v.Leaderless > isolationTimeout || (v.CutOff && v.Leaderless > cutOffTimeout)
 
 	v.decideLeadership(&d)
@@ -166,11 +165,14 @@ func (f Facts) IsHalted() bool {
 	return f.Halted || f.Diverged || f.Excluded || f.ClockSkew > maxServingSkew
 }
 
-// isStranded reports whether the server's state is sound, but no leader keeps it current.
+// isStranded reports whether the server's state is sound, but no leader keeps it current, and no election
+// is about to end. Such a server does not serve.
 func (v View) isStranded() bool {
 	isSound := !v.Diverged && !v.Excluded && v.ClockSkew <= maxServingSkew
-	return isSound && (v.Halted || v.CutOff || !v.hasLeader())
+	return isSound && (v.Halted || v.CutOff || (!v.hasLeader() && !v.canForward()))
 }
+
+func (v View) canForward() bool { return !v.CutOff && v.Silence < forwardWithin*v.Timeout }
 
 func (v View) hasLeader() bool { return v.Leader != "" && v.Silence < contactTimeout }
 
