@@ -7,6 +7,7 @@ import (
 	authenticationv1 "k8s.io/api/authentication/v1"
 
 	"trivet/internal/kube/kubeapi"
+	_ "trivet/test/kit/strict"
 )
 
 // Caches, leases and rate limits use a User as a key.
