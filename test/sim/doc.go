@@ -8,7 +8,8 @@
 //
 // The simulation runs the production state machine (package fsm), proposal batching
 // (replica.Batcher), the leader's actor tree (package actors), the decision about health
-// (serverhealth.Decide) and stream presence (presence.View).
+// (serverhealth.Decide), stream presence (presence.View) and the check of a certificate
+// against the state (identity.Verifier).
 // It models Raft, the forwarding of writes and keepalives,
 // connections, agents, clients, configuration writers, and nodes to which an operator
 // rolls out good and bad versions of a module.
@@ -26,6 +27,11 @@
 // their streams and reconnect. The leader's actors and workers panic, once or until
 // their supervisors give up. A server has a full or slow disk, and at the end all three have
 // the same such fault.
+//
+// # Procedures
+//
+// After the faults, an operator restores snapshots, recovers from a lost quorum, replaces
+// servers and starts one from an old copy of its disk, while denied users try to get in.
 //
 // # Invariants
 //

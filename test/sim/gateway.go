@@ -211,16 +211,18 @@ func (g *gateway) proposeInternal(cmd *commandv1.Command, finished func()) {
 // register writes the server's row, which discards the deduplication records of its
 // previous boots.
 func (s *server) register() {
-	row, _ := s.machine.Root().Server(s.name)
+	s.registered = false
+	row, _ := s.machine.Root().Server(s.log.id)
 	seen := row.GetModifyRevision()
 	s.gateway.call(&commandv1.Command{
-		Version: fsm.CommandVersion, Identity: "spiffe://sim/server/" + s.name,
+		Version: fsm.CommandVersion, Identity: s.identity(),
 		Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{IfModifyRevision: &seen, Server: &commandv1.ServerRow{
-			Id: s.name, Name: s.name, Address: s.name + ":7400", BootId: fmt.Sprintf("boot%d", s.boot),
+			Id: s.log.id, Name: s.name, Address: s.name + ":7400", BootId: fmt.Sprintf("boot%d", s.boot),
 			CommandVersion: fsm.CommandVersion, StartedAt: s.wall(),
 		}}},
 	}, func(res *commandv1.Result, err error) {
-		if err != nil || res.GetCode() != commandv1.Code_CODE_OK {
+		s.registered = err == nil && res.GetCode() == commandv1.Code_CODE_OK
+		if !s.registered {
 			s.after(time.Second, s.register)
 		}
 	})

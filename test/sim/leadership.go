@@ -80,7 +80,8 @@ func (l *leadership) startTree() {
 			s.gateway.proposeInternal(&commandv1.Command{
 				ExpectedTerm: l.want,
 				Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
-					ClusterId: "sim", DedupeKey: []byte("0123456789abcdef0123456789abcdef"),
+					ClusterId: "sim", DedupeKey: fmt.Appendf(nil, "%32s", s.log.id),
+					Distrust: &commandv1.Distrust{Founding: true, SparesOffline: true},
 				}},
 			}, func() { l.initializing = false; l.reconcile() })
 		}
@@ -219,7 +220,7 @@ func (s *server) hasQuorum() bool {
 			n++
 		}
 	}
-	return s.isLeader && n >= quorum
+	return s.isLeader && n >= s.w.quorum()
 }
 
 // Root returns the current state.

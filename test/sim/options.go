@@ -116,6 +116,7 @@ type Counts struct {
 	Commands, Repeated, Fenced, Unknown, Acked, NotAcked                                  int
 	Touches, Expired, Intercepts, Away, Conflicts, Active, Batches, Resyncs, Moves        int
 	ActorCrashes, Escalations, Handovers, RolledOut, RolledBack                           int
+	Restores, Rebuilds, Replacements, Recoveries, OldCopies                               int
 }
 
 // Add adds o to c.
@@ -162,6 +163,11 @@ func (c *Counts) fields() []count {
 		{"handovers", &c.Handovers},
 		{"rollouts completed", &c.RolledOut},
 		{"rollouts rolled back", &c.RolledBack},
+		{"restores", &c.Restores},
+		{"losses of all servers", &c.Rebuilds},
+		{"servers replaced", &c.Replacements},
+		{"recoveries", &c.Recoveries},
+		{"starts from an old copy", &c.OldCopies},
 	}
 }
 

@@ -25,6 +25,10 @@ type entry struct {
 // log is a server's persistent Raft state. Adopting a term counts as the server's
 // only vote in that term.
 type log struct {
+	// id names the disk's server in the replicated state. joining is set until that server may vote.
+	id      string
+	joining bool
+
 	term uint64
 	// snapshot is the state at snapIndex, or nil before the first snapshot.
 	snapshot  []byte
@@ -79,6 +83,17 @@ type pendingBatch struct {
 	batch *replica.Batch
 }
 
+// quorum returns the size of a majority of the voters.
+func (w *world) quorum() int {
+	voters := 0
+	for _, s := range w.servers {
+		if !s.log.joining {
+			voters++
+		}
+	}
+	return voters/2 + 1
+}
+
 // tick drives heartbeats, the leader lease and elections.
 func (s *server) tick() {
 	interval := 160 * time.Millisecond
@@ -95,12 +110,15 @@ func (s *server) tick() {
 				n++
 			}
 		}
-		if n < quorum {
+		if n < s.w.quorum() {
 			s.stepDown()
 		}
 		return
 	}
-	if s.w.now-s.lastContact > s.timeout {
+	if l := s.leader; l != nil && l.isLeader && s.compareHistory(l.machine.Root().History()) {
+		return
+	}
+	if s.w.now-s.lastContact > s.timeout && !s.log.joining {
 		s.elect()
 	}
 }
@@ -114,7 +132,7 @@ func (s *server) elect() {
 	for _, v := range w.servers {
 		switch {
 		case v == s:
-		case !v.alive || v.paused || !w.canReach(s, v) || !w.canReach(v, s):
+		case !v.alive || v.paused || v.log.joining || !w.canReach(s, v) || !w.canReach(v, s):
 			continue
 		case v.leader != nil && v != v.leader && w.now-v.lastContact < electionTimeout && !w.sched.oneIn(4):
 			continue // v has a live leader; only a leadership transfer overrides that
@@ -125,7 +143,7 @@ func (s *server) elect() {
 		voters = append(voters, v)
 		term = max(term, v.log.term)
 	}
-	if len(voters) < quorum {
+	if len(voters) < w.quorum() {
 		return
 	}
 	for _, v := range voters {
@@ -146,6 +164,7 @@ func (s *server) elect() {
 	s.log.entries = append(s.log.entries, entry{term: s.log.term})
 	s.first = s.log.last()
 	s.replicateAll()
+	s.advanceCommit() // a single voter needs no response
 }
 
 func (s *server) lastTerm() uint64 { return s.log.termAt(s.log.last()) }
@@ -191,6 +210,7 @@ func (s *server) append(b *replica.Batch) {
 		s.pending = append(s.pending, pendingBatch{s.log.last(), b})
 	}
 	s.replicateAll()
+	s.advanceCommit()
 	s.w.maybeDisrupt(s, 80)
 }
 
@@ -220,6 +240,9 @@ func (s *server) replicate(o *server, term uint64) {
 	}
 	o.adopt(term, s)
 	o.lastContact = w.now
+	if o == w.witness && o.compareEntries(&s.log) {
+		return
+	}
 	matched, ok := s.copyEntries(o)
 	if !ok {
 		return
@@ -249,7 +272,9 @@ func (s *server) copyEntries(o *server) (uint64, bool) {
 	}
 	if o.log.last() > matched {
 		if matched < o.commit {
-			s.w.failf("%s would overwrite entry %d of %s, committed up to %d", s.name, matched+1, o.name, o.commit)
+			if o != s.w.witness { // a witness just keeps its entries, until it compares the histories
+				s.w.failf("%s would overwrite entry %d of %s, committed up to %d", s.name, matched+1, o.name, o.commit)
+			}
 			return 0, false
 		}
 		// Truncate only conflicting entries: a stale message must not undo later
@@ -273,7 +298,7 @@ func (s *server) copyEntries(o *server) (uint64, bool) {
 // installSnapshot sends o the leader's snapshot in place of compacted entries.
 func (s *server) installSnapshot(o *server) (uint64, bool) {
 	l := &s.log
-	if l.snapIndex <= o.applied {
+	if o.compareSnapshot(l) || l.snapIndex <= o.applied {
 		return 0, false
 	}
 	s.w.counts.Installs++
@@ -290,17 +315,33 @@ func (s *server) installSnapshot(o *server) (uint64, bool) {
 	return l.snapIndex, true
 }
 
+// replaceState makes the leader replace its log with a state that was saved at the given index.
+func (s *server) replaceState(state []byte, savedAt uint64) {
+	l := &s.log
+	index := max(l.last(), savedAt) + 1
+	l.snapshot, l.snapIndex, l.base, l.baseTerm, l.entries = state, index, index, l.term, []entry{{term: l.term}}
+	s.restore()
+	s.commit, s.first = index, l.last()
+	s.notifyLeadership(0) // the actors start again once the new entry is applied
+	s.replicateAll()
+}
+
 // advanceCommit commits the entries stored on a quorum, provided that the last is
 // from the current term.
 func (s *server) advanceCommit() {
 	s.match[s.i] = s.log.last()
 	m := s.match
+	for i, o := range s.w.servers {
+		if o.log.joining {
+			m[i] = 0
+		}
+	}
 	slices.Sort(m[:])
-	n := m[servers-quorum]
+	n := m[servers-s.w.quorum()]
 	if n <= s.commit || s.log.termAt(n) != s.log.term {
 		return
 	}
-	for i := s.commit + 1; i <= n; i++ {
+	for i := s.commit + 1; i <= n && !s.w.operating; i++ {
 		s.w.history.commit(i, s.log.at(i))
 	}
 	s.commit = n

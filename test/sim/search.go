@@ -21,6 +21,8 @@ var Invariants = []string{
 	"a fault that all servers share does not keep moving the leadership",
 	"after the other faults end, every intercept, session and rollout converges",
 	"after all peers are killed, every session expires",
+	"no restore, recovery, replacement or old disk lets a denied user in",
+	"none of them loses an acknowledged write without saying so",
 }
 
 // A Summary adds up the runs of a search.

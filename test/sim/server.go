@@ -10,11 +10,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/actors"
+	"trivet/cluster/auth/identity"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
 	"trivet/cluster/serverhealth"
 	"trivet/fsm"
 	"trivet/internal/actor"
+	"trivet/internal/auth/pki"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/test/kit/stepper"
 )
@@ -58,14 +60,19 @@ type server struct {
 	condition      condition
 	view           *presence.View
 	streams        streamTable
+	verifier       *identity.Verifier
+	registered     bool // the state has had the server's row
 }
 
 func newServer(w *world, i int, st *stepper.Stepper, sys *actor.System) *server {
 	s := &server{w: w, i: i, name: fmt.Sprint("server-", i+1), stepper: st, system: sys}
+	s.log.id = s.name
 	s.skew = w.faults.between(-time.Second, time.Second)
 	st.SetSkew(s.skew)
 	return s
 }
+
+func (s *server) identity() string { return "spiffe://sim/server/" + s.name }
 
 // isRunning reports whether the given boot of the server is still up.
 func (s *server) isRunning(boot int) bool { return s.alive && s.boot == boot }
@@ -105,6 +112,7 @@ func (s *server) start() {
 	s.leadership, s.condition = leadership{s: s}, condition{}
 	s.view = presence.NewView()
 	s.streams = nil
+	s.verifier = &identity.Verifier{Root: s.machine.Root, Source: pki.NewSource(nil)}
 	s.w.connect(s)
 	s.afterRandom(100*time.Millisecond, s.tick)
 	s.register()
@@ -121,6 +129,14 @@ func (s *server) crash() {
 			s.w.links[s.i][o.i].disconnect()
 		}
 	}
+}
+
+// wipe kills the server, and gives it an empty disk and a new ID.
+func (s *server) wipe(id string) {
+	if s.alive {
+		s.crash()
+	}
+	s.log = log{id: id}
 }
 
 // stop stops the server's actors and workers.
@@ -190,7 +206,9 @@ func (s *server) apply(i uint64, e entry) []*commandv1.Result {
 		return nil
 	}
 	s.applyToShadow(i, e)
-	s.w.history.checkApplied(s, i, e.term, decoded.Commands, results, before, s.audit.Next())
+	if !s.w.operating {
+		s.w.history.checkApplied(s, i, e.term, decoded.Commands, results, before, s.audit.Next())
+	}
 	return results
 }
 
@@ -208,7 +226,9 @@ func (s *server) restore() {
 	}
 	s.applied = s.log.snapIndex
 	s.audit = s.machine.WatchFrom(s.machine.Root())
-	s.w.history.checkRestored(s)
+	if !s.w.operating {
+		s.w.history.checkRestored(s)
+	}
 	s.notifyApplied()
 }
 

@@ -31,6 +31,9 @@ type rowName struct {
 // step reads pending events, occasionally switching servers first.
 func (x *watcher) step() {
 	w := x.w
+	if w.operating {
+		return
+	}
 	w.after(w.behavior.between(10*time.Millisecond, 2*time.Second), x.step)
 	if x.server == nil || !x.server.isRunning(x.boot) || w.behavior.oneIn(15) {
 		x.switchServer()

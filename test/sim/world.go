@@ -13,7 +13,6 @@ import (
 
 const (
 	servers = 3
-	quorum  = servers/2 + 1
 	// defaultChaos is the default for Options.Chaos.
 	defaultChaos = 150 * time.Second
 )
@@ -61,6 +60,10 @@ type world struct {
 	// stopped disables faults. quiet disables message loss and long delays.
 	stopped, quiet bool
 	cut            cut
+	// operating is set once an operator has begun to rewrite the history, which is then no longer checked.
+	operating bool
+	// witness, if not nil, has committed entries that the other servers have lost.
+	witness *server
 }
 
 // Run runs one simulation.
@@ -94,8 +97,8 @@ func (sim *Simulator) Run(o Options) Result {
 	}
 }
 
-// runPhases injects faults, checks convergence, and finally kills all peers and
-// checks that their sessions expire.
+// runPhases injects faults, checks convergence, kills all peers and checks that
+// their sessions expire, and finally operates the cluster.
 func (w *world) runPhases() {
 	w.after(w.faults.between(0, time.Second), w.injectFault)
 	if !w.runUntil(w.Chaos) {
@@ -111,6 +114,7 @@ func (w *world) runPhases() {
 	}
 	if w.runUntilRest(w.now + expireTime) {
 		w.checkAllExpired()
+		w.operate()
 	}
 }
 

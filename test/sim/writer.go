@@ -33,7 +33,7 @@ func (w *world) write(s *server, cmd *commandv1.Command, r reply) {
 			return
 		}
 		finished = true
-		if err == nil {
+		if err == nil && !w.operating {
 			w.history.checkAck(cmd, res)
 		}
 		r(res, err)
