@@ -103,10 +103,13 @@ RUN_OPTIONS = $(strip $(call option,seed,SEED) $(call option,duration,DURATION) 
 stress: ## Search for flaky tests by repeating those of "make test" for hours; takes PKG, RUN, COUNT, ON, SEED
 	@go run ./test/kit/stress $(call option,count,COUNT) $(call option,on,ON) $(call option,run,RUN) $(call option,seed,SEED) $(PKG)
 
-chaos: build trivet-chaos ## Crash actors, block logs, and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SEED, FAULTS, DURATION, PLANT
-	@bin/trivet-bench chaos raft --trivet bin/trivet-chaos --report bin/chaos.html $(RUN_OPTIONS) $(call option,faults,FAULTS)
+# Faults and planted bugs belong to one suite.
+SUITES = $(if $(FAULTS)$(PLANT),raft,operate raft)
+chaos: build trivet-chaos ## Restore and recover servers; then crash actors, block logs, and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SUITES, SEED, FAULTS, DURATION, PLANT
+	@$(foreach suite,$(SUITES),bin/trivet-bench chaos $(suite) --trivet bin/trivet-chaos \
+		$(if $(filter raft,$(suite)),--report bin/chaos.html) $(RUN_OPTIONS) $(call option,faults,FAULTS) &&) true
 
-sim: build ## Simulate the manager under faults for a minute; SEED replays one run; takes DURATION, PLANT
+sim: build ## Simulate the manager under faults and repairs for a minute; SEED replays one run; takes DURATION, PLANT
 	@bin/trivet-bench sim $(RUN_OPTIONS)
 
 trivet-strict: ## Build bin/strict/trivet, which reports recovered panics and blocked actors to the test that starts it

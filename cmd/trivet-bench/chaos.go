@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,6 +32,11 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 			"The remaining time goes to other faults.\n\n" +
 			"Network faults, frozen disks and rollouts require root. Actor faults, clock faults and\n" +
 			"most other disk faults require the binary that \"make trivet-chaos\" builds.",
+	}), newSuiteCommand(output, exe, chaos.Operate, time.Second, &cobra.Command{
+		Use: "operate", Short: "Restore, recover and replace servers while denied users try to get in",
+		Long: "Perform the procedures of the upgrade guide on three servers, and start one from an old\n" +
+			"copy of its data. Fail if a denied user gets in, or if an acknowledged write is gone and\n" +
+			"nothing says so.",
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
 		Use: "soak", Short: "Check that no process leaks resources under churn",
 	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{
@@ -44,7 +50,7 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 
 // newSuiteCommand makes cmd run suite.
 func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Duration, cmd *cobra.Command) *cobra.Command {
-	o := chaos.Options{Suite: suite, Progress: os.Stderr, Brief: suite == chaos.Raft}
+	o := chaos.Options{Suite: suite, Progress: os.Stderr, Brief: slices.Contains([]*chaos.Suite{chaos.Raft, chaos.Operate}, suite)}
 	f := cmd.Flags()
 	f.DurationVar(&o.Duration, "duration", duration, "Minimum duration of the run")
 	f.Uint64Var(&o.Seed, "seed", 0, "Seed that selects the faults; set it to repeat an earlier run (default: random)")

@@ -12,6 +12,9 @@
 //     history, which must be consistent (package check). Every fault must provably take
 //     effect, and a majority must keep accepting writes. Meanwhile, a node relays an
 //     intercept, on which no connection may break, and with root a module is rolled out.
+//   - [Operate] restores, recovers and replaces the servers with the documented commands.
+//     No denied user may get in, and no acknowledged write may be gone unless a command or
+//     doctor says so.
 //   - [System] adds two nodes, their pods, PostgreSQL and several laptops, and acts only
 //     through CLI commands. A fault updates a model of the desired state and names the
 //     connections that it may break. The kernel, the traffic, PostgreSQL and the CLI's
@@ -24,7 +27,7 @@
 //
 // [Result.Page] draws a run of [Raft]. Package planted shows that the checks can fail.
 //
-// Without root, only the faults of [Raft] that leave the network alone can run.
+// Without root, only [Operate] and the faults of [Raft] that leave the network alone can run.
 //
 // Runs share no names, ports or namespaces, so several can proceed at the
 // same time, and the checks allow for a busy machine. If a run is killed, only its mounts

@@ -79,11 +79,15 @@ func (d *dialer) Agent(namespace, workload, podUID string) ([]*grpc.ClientConn, 
 }
 
 func (d *dialer) dial(server int, source *pki.Source) *grpc.ClientConn {
+	return dialServer(d.from, d.servers[server].Config.Advertise, source)
+}
+
+func dialServer(from *netns.Handle, address string, source *pki.Source) *grpc.ClientConn {
 	conf := pki.ClientConfig(source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
-	cc, err := grpc.NewClient("passthrough:///"+d.servers[server].Config.Advertise,
+	cc, err := grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(credentials.NewTLS(conf)),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			return launch.Dial(ctx, d.from, address)
+			return launch.Dial(ctx, from, address)
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{

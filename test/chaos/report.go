@@ -25,6 +25,8 @@ type promise struct {
 // promises are in the order of cause and effect: a lost write also breaks linearizability, and
 // a wrong history can keep a cluster from recovering.
 var promises = []promise{
+	{CheckDenial, "no denied user gets in", "A denied user got in"},
+	{CheckWrites, "no acknowledged write is gone without a warning", "An acknowledged write is gone, and nothing says so"},
 	{CheckProcesses, "no process exits unexpectedly", "A process exited unexpectedly"},
 	{
 		CheckSupervision,

@@ -32,6 +32,7 @@ const (
 	CheckDoctor       Check = "doctor"       // doctor fails during a fault and passes after it
 	CheckCommands     Check = "commands"     // commands and repairs succeed
 	CheckRevocation   Check = "revocation"   // a client loses its traffic with its access
+	CheckDenial       Check = "denial"       // no server admits a denied user, whatever an operator repairs
 	CheckProcesses    Check = "processes"    // no process exits unexpectedly
 	CheckSupervision  Check = "supervision"  // planted bugs are reported, and there are no others
 	CheckResources    Check = "resources"    // a siege fills no volume

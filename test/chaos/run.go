@@ -27,7 +27,7 @@ import (
 const awaitTimeout = 90 * time.Second
 
 // A run is the processes under test and the model of their desired state. Background
-// goroutines use only the routes, the event counter, count and abort.
+// goroutines use only the routes, the event counter, the fields that mu guards, count and abort.
 type run struct {
 	Options
 	// rootless puts the servers on the loopback interface and on the disk of Dir.
@@ -54,8 +54,10 @@ type run struct {
 	hosts   []*netsim.Host
 	callers *netsim.Host   // the origin of the load
 	servers []*server      // the current members
+	started []*server      // also former members; guarded by mu
 	serials map[string]int // by name prefix
 
+	denials
 	raftClients
 	installation
 	siege
@@ -84,7 +86,7 @@ func Execute(ctx context.Context, o Options) (*Result, error) {
 			return nil, err
 		}
 		defer os.RemoveAll(dir)
-		o.Exe, err = planted.Build(ctx, dir)
+		o.Exe, err = planted.Build(ctx, dir, "trivet")
 		if err != nil {
 			return nil, err
 		}

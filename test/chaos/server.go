@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -38,6 +39,8 @@ type server struct {
 	mayExit bool
 	// kills has the times at which the server was killed.
 	kills []time.Time
+	// excused is an excusal.
+	excused atomic.Int32
 }
 
 // startCluster creates the network and starts the servers.
@@ -143,9 +146,19 @@ func (r *run) startWithPeers(s *server) error {
 	return errors.Join(s.Bootstrap(members), r.startServer(s))
 }
 
+// startFresh starts a destroyed server with nothing but new credentials from the original keys.
+func (r *run) startFresh(s *server) error {
+	return errors.Join(os.RemoveAll(s.Config.Credentials), r.startWithPeers(s))
+}
+
 func (r *run) startServer(s *server) error {
 	r.logf("  start %s at %s", s.Name, s.Config.Advertise)
 	s.down = false
+	r.mu.Lock()
+	if !slices.Contains(r.started, s) {
+		r.started = append(r.started, s)
+	}
+	r.mu.Unlock()
 	return errors.Join(s.Save(), s.Start())
 }
 

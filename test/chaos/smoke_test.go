@@ -38,6 +38,11 @@ func TestSmoke(t *testing.T) {
 	mustPass(t, chaos.Options{Suite: chaos.Raft, Duration: 12 * time.Second, Faults: []string{"kill", "freeze", "partition", "loss"}})
 }
 
+// TestOperate performs each procedure once.
+func TestOperate(t *testing.T) {
+	mustPass(t, chaos.Options{Suite: chaos.Operate, Duration: time.Second})
+}
+
 // TestSystem is a one-minute run of the whole system, with a lasting fault of a server, a
 // node and a client.
 func TestSystem(t *testing.T) {

@@ -53,7 +53,7 @@ func (r *run) withFrozenDisk(ctx context.Context, f action, n *node) (err error)
 // reports returns an action that waits until the given check of doctor complains about the subject.
 func (r *run) reports(check, subject string) action {
 	isComplaint := func(f finding, _ int) bool { return f.Level != "ok" && f.Check == check }
-	return r.awaitFinding(r.operator, fmt.Sprintf("a %q finding for %q", check, subject), subject, isComplaint)
+	return r.eventually(CheckDoctor, r.hasFinding(r.operator, fmt.Sprintf("a %q finding for %q", check, subject), subject, isComplaint))
 }
 
 // blockLogs also takes another server away. The target then has something to log, and every write needs it.

@@ -6,11 +6,10 @@ import (
 	"context"
 	"errors"
 	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
+	"trivet/internal/auth/provision"
 	"trivet/test/kit/devtest"
 )
 
@@ -47,11 +46,13 @@ func (r *run) joinServer(ctx context.Context, old *server) error {
 		return err
 	}
 	s.Config.Join = r.serverAddresses()
-	s.Config.Token, err = r.createToken(ctx, "server", s.Name)
+	token, err := r.createToken(ctx, "server", s.Name)
 	if err != nil {
 		return err
 	}
-	if err := r.startServer(s); err != nil {
+	file := r.cluster.Path(s.Name + ".token")
+	s.Config.Token = "@" + file
+	if err := errors.Join(os.WriteFile(file, []byte(token), 0o600), r.startServer(s)); err != nil {
 		return err
 	}
 	args := []string{"admin", "server", "add", s.Config.Advertise}
@@ -150,16 +151,35 @@ func (r *run) destroyQuorum(ctx context.Context) error {
 // recoversFrom returns an action that makes s the only member.
 func (r *run) recoversFrom(s *server) action {
 	return func(ctx context.Context) error {
-		id, err := os.ReadFile(filepath.Join(s.Config.DataDir, "server-id"))
-		if err != nil {
-			return err
-		}
-		r.allow(diverts, isTunneled) // no relay runs during the recovery
 		r.servers = []*server{s}
-		member := strings.TrimSpace(string(id)) + "=" + s.Config.Advertise
-		return sequence(ctx, apply(r.killServer, s),
-			r.command("admin", "server", "recover", "--dir", s.Config.DataDir, member, "--force"),
-			apply(r.startServer, s), r.awaitServers)
+		if s.Running() {
+			if err := r.shutDown(s); err != nil {
+				return err
+			}
+		}
+		self := "self=" + s.Config.Advertise
+		args := []string{"admin", "server", "recover", self, "--dir", s.Config.DataDir, "--operator", r.operator.name}
+		return sequence(ctx, apply(r.writeContext, r.operator), r.forcing("can lose acknowledged writes", args...),
+			r.reissuing(apply(r.startServer, s), r.awaitServers))
+	}
+}
+
+// reissuing returns an action for a repair that revokes the certificates of all users but the operator.
+// Those with a running command then get new ones, and start it again.
+func (r *run) reissuing(repair ...action) action {
+	restart := func(u *user) error {
+		err := errors.Join(killIfRunning(u.process), os.RemoveAll(u.credentials))
+		_, issueErr := r.cluster.Issue(provision.ClientsDir, u.name)
+		return errors.Join(err, issueErr, r.writeContext(u), u.process.Start())
+	}
+	return func(ctx context.Context) error {
+		r.allow(damagesAnything, isTunneled)
+		users := r.users
+		r.users = nil // their commands may exit
+		// A recovered server answers no read until it has revoked the certificates.
+		err := sequence(ctx, steps(repair...), r.eventually(CheckWrites, r.checkKeys), apply(restart, users...))
+		r.users = users
+		return err
 	}
 }
 
@@ -175,10 +195,9 @@ func (r *run) restoreOnFreshServers(ctx context.Context) error {
 		r.allow(damagesAnything, n.carries)
 		n.mayLoseEvents = true // an empty cluster has no modules
 	}
-	startFresh := func(s *server) error { return errors.Join(os.RemoveAll(s.Config.Credentials), r.startWithPeers(s)) }
 	return sequence(ctx, apply(r.destroyServer, r.servers...), r.diagnoses("address", "be reached"),
-		apply(startFresh, r.servers...), r.awaitServers,
-		pause(restoreDelay), r.command("admin", "snapshot", "restore", file, "--force"), r.awaitModel, r.useFeatures)
+		apply(r.startFresh, r.servers...), r.awaitServers,
+		pause(restoreDelay), r.reissuing(r.command("admin", "snapshot", "restore", file, "--force")), r.awaitModel, r.useFeatures)
 }
 
 // expireServer restarts a server with an expired certificate, which it must renew itself.

@@ -209,15 +209,7 @@ func (r *run) returnAfterRecovery(ctx context.Context) error {
 	survivor := r.servers[len(r.servers)-1]
 	removed := r.others(survivor)
 	r.allow(damagesAnything, isTunneled)
-	stopped := func(context.Context) (err error) {
-		for _, s := range removed {
-			if s.Running() {
-				err = errors.Join(err, fmt.Errorf("%s still runs after its removal", s.Name))
-			}
-		}
-		return err
-	}
 	return sequence(ctx, apply(r.killServer, removed...), r.recoversFrom(survivor), r.writeKey, r.awaitModel,
-		apply(r.startServer, removed...), r.restartAnyNode, r.eventually(CheckProcesses, stopped), r.serveUsers,
+		apply(r.startServer, removed...), r.restartAnyNode, r.eventually(CheckProcesses, apply(checkExited, removed...)), r.serveUsers,
 		r.joinsServer(nil), r.joinsServer(nil))
 }

@@ -31,12 +31,6 @@ func (r *run) awaitModel(ctx context.Context) error {
 
 // awaitRepaired waits until nothing is wrong, and then stops permitting damage.
 func (r *run) awaitRepaired(ctx context.Context) error {
-	healthy := func(ctx context.Context) error {
-		if out := r.runAs(ctx, r.operator, "doctor"); out.code != 0 {
-			return errors.New(out.String())
-		}
-		return nil
-	}
 	recorded := func(context.Context) error {
 		for _, n := range r.nodesIn(nodeUp) {
 			if pids := n.readChildren(); slices.Contains(slices.Collect(maps.Values(pids)), 0) {
@@ -45,7 +39,7 @@ func (r *run) awaitRepaired(ctx context.Context) error {
 		}
 		return nil
 	}
-	err := sequence(ctx, r.awaitServers, r.eventually(CheckDoctor, healthy), r.awaitModel, r.awaitSink,
+	err := sequence(ctx, r.awaitServers, r.eventually(CheckDoctor, r.checkDoctor), r.awaitModel, r.awaitSink,
 		r.eventually(CheckStatus, r.checkFallbackReports), r.eventually(CheckProcesses, recorded))
 	if err != nil {
 		return err
@@ -63,6 +57,13 @@ func (r *run) awaitRepaired(ctx context.Context) error {
 	return r.checkProcesses()
 }
 
+func (r *run) checkDoctor(ctx context.Context) error {
+	if out := r.runAs(ctx, r.operator, "doctor"); out.code != 0 {
+		return errors.New(out.String())
+	}
+	return nil
+}
+
 // diagnoses returns an action that waits until doctor exits 1 with a critical finding of
 // the given check that names the subject.
 func (r *run) diagnoses(check, subject string) action {
@@ -72,19 +73,20 @@ func (r *run) diagnoses(check, subject string) action {
 func (r *run) diagnosesAs(u *user, check, subject string) action {
 	want := fmt.Sprintf("exit 1 and a critical %q finding for %q", check, subject)
 	isCritical := func(f finding, code int) bool { return code == 1 && f.Level == "critical" && f.Check == check }
-	return r.awaitFinding(u, want, subject, isCritical)
+	return r.eventually(CheckDoctor, r.hasFinding(u, want, subject, isCritical))
 }
 
 // notices returns an action that waits until doctor has any complaint that names the subject.
 func (r *run) notices(subject string) action {
 	isComplaint := func(f finding, _ int) bool { return f.Level != "ok" }
-	return r.awaitFinding(r.operator, fmt.Sprintf("a finding for %q", subject), subject, isComplaint)
+	return r.eventually(CheckDoctor, r.hasFinding(r.operator, fmt.Sprintf("a finding for %q", subject), subject, isComplaint))
 }
 
 type finding struct{ Target, Check, Level, Message, Hint string }
 
-func (r *run) awaitFinding(u *user, want, subject string, matches func(f finding, exitCode int) bool) action {
-	return r.eventually(CheckDoctor, func(ctx context.Context) error {
+// hasFinding returns a probe that runs doctor as u. want describes the finding that matches.
+func (r *run) hasFinding(u *user, want, subject string, matches func(f finding, exitCode int) bool) action {
+	return func(ctx context.Context) error {
 		var report struct{ Items []finding }
 		out := r.runAs(ctx, u, "doctor", "-o", "json")
 		if err := out.parse(&report); err != nil {
@@ -102,7 +104,7 @@ func (r *run) awaitFinding(u *user, want, subject string, matches func(f finding
 			}
 		}
 		return fmt.Errorf("want %s; got exit %d and %q", want, out.code, others)
-	})
+	}
 }
 
 // checkStatus compares "trivet status" with the model.

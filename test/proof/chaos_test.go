@@ -5,7 +5,9 @@ package proof
 import (
 	"cmp"
 	"os"
+	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -139,6 +141,51 @@ func TestPlantedSystemBugsAreFound(t *testing.T) {
 			res := runChaos(t, o)
 			if res.Passed() || !strings.HasSuffix(res.Step, bug.fault) || !regexp.MustCompile(bug.violation).MatchString(res.Violations[0].Error()) {
 				t.Errorf("got %v during %s, want a match for %q", res.Violations, res.Step, bug.violation)
+			}
+		})
+	}
+}
+
+// TestPlantedRepairBugsAreFound takes out one safeguard of the repairs at a time. One procedure must then
+// let a denied user in, or lose a write in silence.
+func TestPlantedRepairBugsAreFound(t *testing.T) {
+	for _, bug := range []struct {
+		name      planted.Bug
+		procedure string
+	}{
+		{planted.DiscardApplied, "old-copy"},
+		{planted.SilentDenial, "servers-return"},
+		{planted.TrustOldUsers, "restore-new"},
+		{planted.TrustOldUsers, "recover"},
+	} {
+		t.Run(string(bug.name)+"/"+bug.procedure, func(t *testing.T) {
+			res := runChaos(t, chaos.Options{Suite: chaos.Operate, Duration: time.Second, Faults: []string{bug.procedure}, Plant: bug.name})
+			if res.Passed() || !slices.Contains([]chaos.Check{chaos.CheckDenial, chaos.CheckWrites}, res.Violations[0].Check) {
+				t.Errorf("got %v, want a denied user who gets in, or a lost write", res.Violations)
+			}
+		})
+	}
+}
+
+// TestPlantedRepairBugsAreSimulated does the same for the safeguards that the simulation runs.
+func TestPlantedRepairBugsAreSimulated(t *testing.T) {
+	needs.Proof(t)
+	bench, err := planted.Build(t.Context(), t.TempDir(), "trivet-bench")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for bug, failure := range map[planted.Bug]string{
+		planted.DiscardApplied: "says that a write is lost",
+		planted.TrustOldUsers:  "a denied user gets in",
+	} {
+		t.Run(string(bug), func(t *testing.T) {
+			cmd := exec.CommandContext(t.Context(), bench, "sim", "--duration", detectTimeout.String())
+			cmd.Env = append(os.Environ(), planted.Variable+"="+string(bug))
+			out, err := cmd.Output()
+			verdict := regexp.MustCompile(`FAIL: .*`).Find(out)
+			t.Logf("%s", verdict)
+			if err == nil || !strings.Contains(string(verdict), failure) {
+				t.Errorf("got %v, want a failure with %q:\n%s", err, failure, out)
 			}
 		})
 	}

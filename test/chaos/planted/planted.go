@@ -49,6 +49,13 @@ const (
 	LeaderOnlyLeases Bug = "leader-only-leases"
 	// TimeRatchet never lets the cluster's time go back.
 	TimeRatchet Bug = "time-ratchet"
+
+	// DiscardApplied lets a leader replace the entries that a server has applied.
+	DiscardApplied Bug = "discard-applied"
+	// SilentDenial does not tell a denied server that it is out.
+	SilentDenial Bug = "silent-denial"
+	// TrustOldUsers keeps the users' certificates and tokens valid after denials may have been lost.
+	TrustOldUsers Bug = "trust-old-users"
 )
 
 // A patch replaces the only occurrence of old in a file. In new, OLD stands for old, and BUG for
@@ -63,7 +70,7 @@ var patches = []patch{
 		LostWrite, "cluster/consensus/engine/propose.go", "res, err := e.apply(ctx, cmd)",
 		"if BUG && cmd.GetPutConfig() != nil && oneIn(200) { return &commandv1.Result{Revision: e.Root().Revision() + 1}, nil }; OLD",
 	},
-	{StaleRead, "cluster/consensus/engine/read.go", "case level == Stale:", "case level == Stale, BUG:"},
+	{StaleRead, "cluster/consensus/engine/read.go", "case level == Stale,", "OLD BUG,"},
 	{
 		DroppedByte, "tunnel/flow/stream.go", "func (st *Stream) Write(p []byte) {",
 		"OLD if BUG && len(p) > 4096 && oneIn(2000) { p = append(p[:2048:2048], p[2049:]...) };",
@@ -90,6 +97,11 @@ var patches = []patch{
 		TimeRatchet, "cluster/consensus/replica/clock.go", "if c.started.IsZero() {\n\t\treturn now.UnixNano(), nil",
 		"if BUG { return max(now.UnixNano(), c.base), nil }; OLD",
 	},
+
+	{DiscardApplied, "cluster/consensus/replica/fork.go", "findReplaced(entries []*raft.Log) uint64 {", "OLD if BUG { return 0 };"},
+	{DiscardApplied, "fsm/history.go", "func (h History) Lacks(other History, index uint64) bool {", "OLD if BUG { return false };"},
+	{SilentDenial, "cluster/auth/roles/certificate.go", `method == "/trivet.peer.v1.Peer/Hello"`, "(OLD && !BUG)"},
+	{TrustOldUsers, "fsm/revocation.go", "func (t *tx) distrustUsers(operator string, operatorCutoff int64) {", "OLD if BUG { return };"},
 }
 
 // helpers is the file that each patched package gains.
@@ -117,17 +129,17 @@ func listPatches() []overlay.Patch {
 	return all
 }
 
-// Build writes a chaos build of trivet with all bugs into dir, and returns its path.
+// Build writes a chaos build of a program in cmd, with all bugs, into dir, and returns its path.
 // The working directory must be in trivet's source tree.
-func Build(ctx context.Context, dir string) (string, error) {
+func Build(ctx context.Context, dir, program string) (string, error) {
 	index, err := overlay.Write(ctx, dir, listPatches())
 	if err != nil {
 		return "", fmt.Errorf("plant a bug: %w", err)
 	}
-	exe := filepath.Join(dir, "trivet-planted")
-	cmd := exec.CommandContext(ctx, "go", "build", "-overlay", index, "-tags", fault.Tag, "-ldflags=-s -w", "-o", exe, "trivet/cmd/trivet")
+	exe, pkg := filepath.Join(dir, program+"-planted"), "trivet/cmd/"+program
+	cmd := exec.CommandContext(ctx, "go", "build", "-overlay", index, "-tags", fault.Tag, "-ldflags=-s -w", "-o", exe, pkg)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build trivet with planted bugs: %w\n%s", err, out)
+		return "", fmt.Errorf("build %s with planted bugs: %w\n%s", program, err, out)
 	}
 	return exe, nil
 }
