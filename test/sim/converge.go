@@ -114,7 +114,8 @@ func (w *world) checkConverged() {
 			w.failf("not converged: %s has no session", p.name)
 			return
 		}
-		if _, ok := root.Session(p.session); !ok {
+		// A client that sleeps does not learn that its session has expired.
+		if _, ok := root.Session(p.session); !ok && !p.asleep {
 			w.failf("not converged: session %s of %s is missing", p.session, p.name)
 		}
 		bySession[p.session] = p

@@ -45,3 +45,11 @@ func TestLateWriteIsNoFailure(t *testing.T) {
 		t.Error(r.Failure)
 	}
 }
+
+// With this seed, a client is late with its keepalive, and then sleeps until the end.
+func TestSleepingClientMayLoseItsSession(t *testing.T) {
+	t.Parallel()
+	if r := sim.New().Run(sim.Options{Seed: 1842228024, Faults: -1}); r.Failure != "" {
+		t.Error(r.Failure)
+	}
+}
