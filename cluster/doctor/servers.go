@@ -57,8 +57,8 @@ func cannotLookUp(h *peerv1.HealthResponse, target *server) bool {
 	})
 }
 
-// isDenied reports whether a member is on the deny-list. Such a server looks healthy while
-// the connections that other servers opened to it last, but can neither lead nor serve clients.
+// isDenied reports whether a member is on the deny-list. A denial removes the member first, unless it
+// stems from an earlier release or another history.
 func (f *facts) isDenied(s *server) bool {
 	id := pki.ID{Cluster: f.root.Meta().GetClusterId(), Role: pki.RoleServer, Name: s.name}
 	row, _ := f.root.Identity(id.String())
@@ -111,15 +111,26 @@ func (f *facts) tallyVoters() voterTally {
 	return voters
 }
 
+// reportFork names the server with the lost writes, and reports whether the cluster has a leader.
+func (f *facts) reportFork(cluster subject, quorum int) bool {
+	keepers := slices.DeleteFunc(slices.Clone(f.servers), func(s *server) bool { return !s.hasForked() })
+	// The server with the lost writes can win an election, and then the others halt.
+	if others := slices.DeleteFunc(slices.Clone(f.servers), (*server).hasForked); len(keepers) >= quorum && len(others) > 0 {
+		keepers = others
+	}
+	cluster.add(serverhealth.HistoryCheck, critical,
+		fmt.Sprintf("to save them, stop all servers and run `trivet admin server recover` on %s; %s", keepers[0].name, serverhealth.RepairFork),
+		"acknowledged writes were lost, as when a server starts from an old disk; only operators are served, and %s still has them",
+		keepers[0].name)
+	return slices.ContainsFunc(f.servers, func(s *server) bool { return s.health.GetLeader() != "" })
+}
+
 // checkQuorum returns false if the cluster is not known to accept changes.
 func (f *facts) checkQuorum(out *findings) bool {
 	voters := f.tallyVoters()
 	cluster, quorum := out.aboutCluster(), voters.total/2+1
-	if i := slices.IndexFunc(f.servers, (*server).hasForked); i >= 0 {
-		cluster.add(serverhealth.HistoryCheck, critical, strings.Replace(serverhealth.RepairFork, "this one", f.servers[i].name, 1),
-			"acknowledged writes were lost, as when a server starts from an old disk; only operators are served, and %s still has them",
-			f.servers[i].name)
-		return slices.ContainsFunc(f.servers, func(s *server) bool { return s.health.GetLeader() != "" })
+	if slices.ContainsFunc(f.servers, (*server).hasForked) {
+		return f.reportFork(cluster, quorum)
 	}
 	// The servers that are down do not matter if the others have a quorum.
 	if voters.halted >= quorum && len(voters.followers) == 0 {

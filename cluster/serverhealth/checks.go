@@ -51,8 +51,7 @@ const (
 	// HistoryCheck replaces LogCheck if a server has writes that the leader has lost.
 	HistoryCheck = "history"
 	// RepairFork is the hint of that check.
-	RepairFork = "to save those writes, stop all servers and run `trivet admin server recover` on this one; " +
-		`see "A server returned with an old disk" in docs/guides/runbook.md`
+	RepairFork = `see "A server returned with an old disk" in docs/guides/runbook.md`
 )
 
 // RepairDNS is the hint for a server that cannot look up another.

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"trivet/internal/kube"
+	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
@@ -84,6 +85,7 @@ func testTwoLostVolumes(t *testing.T) {
 	admin, developer := newAdmin(t), newNamespace(t).newDeveloper(t, "alice")
 	epoch := awaitHealthy(t, admin)
 	developer.mustTrivet(t, "doctor")
+	keepTrying(t, newDenied(t, admin))
 	loseVolumes(t, 1, 2)
 	awaitUnready(t, "traffic-manager-1", "no quorum")
 	awaitUnready(t, "traffic-manager-2", "no quorum")
@@ -106,31 +108,79 @@ func testTwoLostVolumes(t *testing.T) {
 	if got := awaitHealthy(t, admin); got <= epoch {
 		t.Errorf("epoch = %d, want the recovery to raise it above %d", got, epoch)
 	}
+	developer.mustTrivet(t, "list") // with a new login
+}
+
+// newDenied returns a developer who has logged in, and has then been denied.
+func newDenied(t *testing.T, admin *user) *user {
+	t.Helper()
+	mallory := newNamespace(t).newDeveloper(t, "mallory")
+	mallory.mustTrivet(t, "list")
+	admin.mustTrivet(t, "admin", "identity", "deny", "k8s:"+mallory.name)
+	wait.Until(t, "Kubernetes has a copy of the denial", func() bool {
+		return strings.Contains(installation.kubectl(t, "get", "configmap", "trivet-denials", "-o", "yaml"), mallory.name)
+	})
+	return mallory
+}
+
+// keepTrying has a denied user try to get in until the test ends.
+func keepTrying(t *testing.T, denied *user) {
+	t.Helper()
+	p := harness.Launch(t, denied.command(t, "sh", "-c", "until trivet list --timeout 3s; do sleep 0.5; done; echo got in >&2"))
+	t.Cleanup(func() {
+		if strings.Contains(p.Stderr(), "got in") {
+			t.Errorf("a denied user got in:\n%s", p.Stderr())
+		}
+	})
+}
+
+// wantOnlyOperators checks that new servers refuse a developer until the restore.
+func wantOnlyOperators(t *testing.T, admin, developer *user) {
+	t.Helper()
+	wait.Until(t, "doctor asks for the restore", func() bool {
+		r := admin.trivet(t, "doctor")
+		return r.Code != 0 && strings.Contains(r.Out, "snapshot restore")
+	})
+	if r := developer.trivet(t, "list", "--timeout", "5s"); r.Code == 0 || !strings.Contains(r.Err, "only operators") {
+		t.Errorf("list before the restore: exit %d, want a refusal: %s", r.Code, r.Err)
+	}
 }
 
 func testAllVolumesLost(t *testing.T) {
-	admin := newAdmin(t)
+	admin, developer := newAdmin(t), newNamespace(t).newDeveloper(t, "alice")
+	developer.mustTrivet(t, "list")
 	admin.mustTrivet(t, "admin", "snapshot", "save", "backup.snap")
+	mallory := newDenied(t, admin)
+	keepTrying(t, mallory)
 	loseVolumes(t, 0, 1, 2)
 	for n := range 3 {
 		awaitUnready(t, fmt.Sprint("traffic-manager-", n), "lost their volumes")
 	}
 	installation.kubectl(t, "delete", "configmap", kube.ClusterConfigMap)
-	awaitHealthy(t, admin)
+	installation.kubectl(t, "rollout", "status", "statefulset", "traffic-manager")
+	wantOnlyOperators(t, admin, developer)
 	admin.mustTrivet(t, "admin", "snapshot", "restore", "backup.snap", "--force")
 	awaitHealthy(t, admin)
+	developer.mustTrivet(t, "list")
+	if out := admin.mustTrivet(t, "admin", "identity", "list"); !strings.Contains(out, mallory.name) {
+		t.Errorf("the denial from after the snapshot was lost:\n%s", out)
+	}
 	checkIntercept(t)
 }
 
 func testStolenServer(t *testing.T) {
 	must(t, cluster.AddVolumes(t.Context()))
-	admin := newAdmin(t)
-	admin.mustTrivet(t, "admin", "identity", "deny", "k8s:mallory")
+	admin, developer := newAdmin(t), newNamespace(t).newDeveloper(t, "alice")
+	mallory := newDenied(t, admin)
+	keepTrying(t, mallory)
 	stolen, err := cluster.IssuingCA(t.Context())
 	must(t, err)
 	guide, err := os.ReadFile("../../docs/guides/install.md")
 	must(t, err)
 	for line := range strings.Lines(regexp.MustCompile("trivet admin snapshot save stolen[^`]*").FindString(string(guide))) {
+		if strings.Contains(line, "snapshot restore") {
+			wantOnlyOperators(t, admin, developer)
+		}
 		if args := strings.Fields(line); args[0] == "trivet" {
 			admin.mustTrivet(t, args[1:]...)
 		} else {
@@ -138,7 +188,7 @@ func testStolenServer(t *testing.T) {
 		}
 	}
 	awaitHealthy(t, admin)
-	if out := admin.mustTrivet(t, "admin", "identity", "list"); !strings.Contains(out, "mallory") {
+	if out := admin.mustTrivet(t, "admin", "identity", "list"); !strings.Contains(out, mallory.name) {
 		t.Errorf("the denial was lost:\n%s", out)
 	}
 	current, err := cluster.IssuingCA(t.Context())

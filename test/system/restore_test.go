@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cluster/consensus/engine"
+	"trivet/dev/devenv"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
@@ -25,7 +27,7 @@ import (
 const minRestoredSessionTTL = 15 * time.Second
 
 // TestRestoreOnFreshServers wipes the data of all servers and restores a snapshot.
-// The servers keep only their credentials; the node and the client keep running.
+// The servers keep only their credentials, and the node keeps running.
 func TestRestoreOnFreshServers(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.StartServers(t)
@@ -51,10 +53,13 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	mallory, oscar := logIn(t, c, "viewer", "mallory"), logIn(t, c, "operator", "oscar")
 	file := filepath.Join(c.Dir, "saved")
 	if r := runSnapshot("save", file); r.Code != 0 {
 		t.Fatal(r.Err)
 	}
+	c.MustRun(t, "admin", "identity", "deny", "viewer/mallory")
+	c.MustRun(t, "admin", "identity", "deny", "operator/oscar")
 	sessions := c.SessionIDs(t, 0)
 	ids := serverIDs(t, c)
 	// A restore in place downgrades one module, stops another and shows the node an epoch
@@ -74,7 +79,6 @@ func TestRestoreOnFreshServers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	lost := i.Mark()
 	for _, p := range c.Dev.Servers {
 		if err := os.RemoveAll(c.Dev.Path(p.Name)); err != nil {
 			t.Fatal(err)
@@ -104,13 +108,14 @@ func TestRestoreOnFreshServers(t *testing.T) {
 		}
 	}
 
-	// The client opens a new session on the empty cluster, which the restore then
-	// discards.
-	i.Await(t, waitTimeout, "renewed", lost)
-	beforeRestore := i.Mark()
+	mallory.wantRefusal(t, "older than the servers")
+	c.Trivet(t, harness.ClientContext, "list").WantFailure(t, render.ExitDenied, "older than the servers", "trivet login")
+	if code, err := i.Wait(harness.Deadline(t, waitTimeout)); err != nil || code != render.ExitDenied {
+		t.Errorf("the intercept of a user with a revoked certificate: exit %d, %v", code, err)
+	}
 	checkCorruptSnapshot(t, c, file)
 	if r := runSnapshot("restore", file, "--force", "-o", "jsonl"); r.Code != 0 ||
-		!strings.Contains(r.Err, "are lost") || !strings.Contains(r.Out, `"revocationsLost":true`) {
+		!strings.Contains(r.Err, "log in again") || !strings.Contains(r.Out, `"revocationsLost":true`) {
 		t.Fatalf("restore: exit %d, want 0 and a warning: %s%s", r.Code, r.Out, r.Err)
 	}
 	restored := time.Now()
@@ -135,28 +140,21 @@ func TestRestoreOnFreshServers(t *testing.T) {
 			}
 		}
 	}
-	wait.For(t, waitTimeout, "the intercept is active on all servers", func() error {
-		for n := range c.Dev.Servers {
-			got := c.Intercepts(t, n)
-			if len(got) != 1 || got[0].Name != i.Name || got[0].Disposition != "ACTIVE" || got[0].OwnerState != "PRESENT" || got[0].ID != i.ID {
-				return fmt.Errorf("server %d lists %+v", n, got)
-			}
-		}
-		return harness.CheckBackend(harness.GetConcurrently(t.Context(), 4, c.V4, c.V6), harness.Local)
-	})
-	wantBackend(t, c, harness.Local)
-	// The client must return to its original session instead of opening a third.
-	if renewed := i.Events("renewed", beforeRestore); len(renewed) != 1 {
-		t.Errorf("after the restore the client renewed its session %d times: %+v", len(renewed), renewed)
-	}
-	t.Logf("intercept recovered %s after the restore", time.Since(restored).Round(time.Millisecond))
+	mallory.wantRefusal(t, "restored or recovered")
+	oscar.wantRefusal(t, "restored or recovered")
 	env := []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}
-	if r := harness.Trivet(t, env, "login", "--token", token.GetSecret(), "--name", "guest", "--server", c.Dev.Addresses[1]); r.Code != 0 {
-		t.Errorf("login with a restored token: %s", r.Err)
+	if r := harness.Trivet(t, env, "login", "--token", token.GetSecret(), "--name", "guest", "--server", c.Dev.Addresses[1]); r.Code == 0 {
+		t.Error("a token from before the restore still works")
 	}
-	if r := harness.Trivet(t, env, "admin", "node", "list"); r.Code != 0 {
-		t.Errorf("node list after that login: %s", r.Err)
-	}
+	wait.Until(t, "the restored intercept has lost its owner", func() bool {
+		return !slices.ContainsFunc(c.Intercepts(t, 0), func(i harness.InterceptInfo) bool { return i.OwnerState == "PRESENT" })
+	})
+	again := harness.Command{Name: "again", Path: harness.Binary(t), Env: logIn(t, c, "client", devenv.UserName()), Args: []string{
+		"intercept", harness.Workload, "--name", "again", "-p", fmt.Sprint(local.Port, ":", harness.PortName), "--all", "-o", "jsonl",
+	}}
+	i = harness.LaunchIntercept(t, "again", again)
+	i.Await(t, waitTimeout, "active", 0)
+	wantBackend(t, c, harness.Local)
 	i.Interrupt(t)
 	wantBackend(t, c, harness.App)
 	awaitDowngrade(t, c, newer, saved)

@@ -108,7 +108,6 @@ func TestStolenServerProcedure(t *testing.T) {
 	wantRefusal("requires --server")
 	retire = append(retire, "--server", c.Dev.Addresses[0])
 	wantRefusal("lock out a server")
-	c.MustRun(t, "admin", "server", "remove", "server-3")
 	c.MustRun(t, "admin", "identity", "deny", "server/server-3", "--reason", "stolen")
 	wantRefusal("node/" + harness.NodeName)
 	node, user := c.CredentialsDir(provision.NodesDir, harness.NodeName), c.CredentialsDir(provision.ClientsDir, devenv.UserName())
