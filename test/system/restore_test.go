@@ -150,7 +150,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 		return !slices.ContainsFunc(c.Intercepts(t, 0), func(i harness.InterceptInfo) bool { return i.OwnerState == "PRESENT" })
 	})
 	again := harness.Command{Name: "again", Path: harness.Binary(t), Env: logIn(t, c, "client", devenv.UserName()), Args: []string{
-		"intercept", harness.Workload, "--name", "again", "-p", fmt.Sprint(local.Port, ":", harness.PortName), "--all", "-o", "jsonl",
+		"intercept", harness.Workload, "--name", "again", "-p", fmt.Sprint(local.Port, ":", harness.PortName), "--all", "--force", "-o", "jsonl",
 	}}
 	i = harness.LaunchIntercept(t, "again", again)
 	i.Await(t, waitTimeout, "active", 0)
