@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -17,10 +16,6 @@ import (
 	"trivet/internal/format"
 	"trivet/internal/sys/fsutil"
 )
-
-// maxFileBytes protects against a mistaken path to a huge file. Real files, even
-// with embedded certificates, are tens of KiB.
-const maxFileBytes = 4 << 20
 
 // Every file may have the top-level key versionKey. One without it has version 1.
 const versionKey, fileVersion = "formatVersion", 1
@@ -92,21 +87,15 @@ func Save(path string, v any, perm fs.FileMode) error {
 }
 
 func readFile(path string) ([]byte, error) {
-	f, err := os.Open(path)
+	data, err := fsutil.ReadText(path, fsutil.MaxTextBytes)
+	_, isTooLarge := errors.AsType[*fsutil.TooLargeError](err)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, errs.Errorf(codes.NotFound, "%s does not exist: %w", path, fs.ErrNotExist)
+	case isTooLarge:
+		return nil, errs.Errorf(codes.InvalidArgument, "%w", err)
 	case err != nil:
 		return nil, errs.Errorf(codes.FailedPrecondition, "read configuration: %w", err)
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(fsutil.NewTextReader(f), maxFileBytes+1))
-	if err != nil {
-		return nil, errs.Errorf(codes.FailedPrecondition, "read configuration: %w", err)
-	}
-	if len(data) > maxFileBytes {
-		return nil, errs.Errorf(codes.InvalidArgument,
-			"%s exceeds the %d MiB limit for configuration files", path, maxFileBytes>>20)
 	}
 	return data, nil
 }

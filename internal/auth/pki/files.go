@@ -3,7 +3,6 @@ package pki
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -73,21 +72,15 @@ func writeFile(path string, data []byte) error {
 // carries hint.
 func readFile(dir, name, hint string) ([]byte, error) {
 	path := filepath.Join(dir, name)
-	f, err := os.Open(path)
+	data, err := fsutil.ReadText(path, maxFileSize)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Errorf(codes.NotFound, "read %s: %w", path, err).WithHint("%s", hint)
 	}
+	if _, ok := errors.AsType[*fsutil.TooLargeError](err); ok {
+		return nil, errs.New(codes.FailedPrecondition, ReasonInvalid, "%w", err).WithHint("expected a PEM certificate or key file")
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read: %w", err)
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(fsutil.NewTextReader(f), maxFileSize+1))
-	if err != nil {
-		return nil, fmt.Errorf("read: %w", err)
-	}
-	if len(data) > maxFileSize {
-		return nil, errs.New(codes.FailedPrecondition, ReasonInvalid,
-			"%s is larger than %d bytes", path, maxFileSize).WithHint("expected a PEM certificate or key file")
 	}
 	return data, nil
 }

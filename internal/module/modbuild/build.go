@@ -119,7 +119,11 @@ func (b *builder) readOptional(name string) ([]byte, error) {
 		return nil, fmt.Errorf("read %s: %w", b.dir, err)
 	}
 	defer f.Close()
-	return io.ReadAll(fsutil.NewTextReader(f))
+	text, err := io.ReadAll(fsutil.NewTextReader(f, modbundle.MaxSize))
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", filepath.Join(b.dir, name), err)
+	}
+	return text, nil
 }
 
 // findSource returns the directory's eBPF source, or "" if it has none.

@@ -108,7 +108,7 @@ func ParsePublicKey(file []byte) (ed25519.PublicKey, error) {
 // ReadKeys reads one public key from each file.
 func ReadKeys(files []string) (keys []ed25519.PublicKey, err error) {
 	for _, path := range files {
-		raw, err := fsutil.ReadText(path)
+		raw, err := fsutil.ReadText(path, fsutil.MaxTextBytes)
 		if err != nil {
 			return nil, err
 		}

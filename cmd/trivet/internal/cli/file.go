@@ -66,12 +66,12 @@ func (a *App) ReadValue(name, arg string, limit int) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	data, err := io.ReadAll(io.LimitReader(fsutil.NewTextReader(in), int64(limit)+1))
+	data, err := io.ReadAll(fsutil.NewTextReader(in, int64(limit)))
+	if _, ok := errors.AsType[*fsutil.TooLargeError](err); ok {
+		return nil, render.Usagef("%s exceeds %s", name, render.Bytes(uint64(limit)))
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", name, err)
-	}
-	if len(data) > limit {
-		return nil, render.Usagef("%s exceeds %s", name, render.Bytes(uint64(limit)))
 	}
 	return data, nil
 }

@@ -176,7 +176,7 @@ Requires the operator role.`,
 // rotateIssuing completes req with a new issuing CA and the files in keep, and sends it.
 func rotateIssuing(a *cli.App, q cli.Request, dir string, req *operatorv1.RotateAuthorityRequest, keep []string) error {
 	for _, path := range keep {
-		data, err := fsutil.ReadText(path)
+		data, err := fsutil.ReadText(path, fsutil.MaxTextBytes)
 		if err != nil {
 			return render.Usagef("certificate to keep: %v", err)
 		}

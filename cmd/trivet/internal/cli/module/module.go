@@ -139,7 +139,7 @@ func writeNew(path string, content []byte, mode os.FileMode) error {
 
 // readKey reads and parses a key file.
 func readKey[K any](path string, parse func([]byte) (K, error)) (none K, err error) {
-	raw, err := fsutil.ReadText(path)
+	raw, err := fsutil.ReadText(path, fsutil.MaxTextBytes)
 	if err != nil {
 		return none, err
 	}
