@@ -60,8 +60,9 @@ func (r *run) startOperating(ctx context.Context) (err error) {
 
 // checkOperated judges the cluster after a procedure, and prepares the next one.
 func (r *run) checkOperated(ctx context.Context) error {
-	return sequence(ctx, apply(r.writeContext, r.operator), r.awaitServers, r.checkKeptOut, r.within(noticeTimeout, CheckWrites, r.checkKeys),
-		r.awaitNodes, r.eventually(CheckDoctor, r.checkDoctor), r.useLogin, r.addSuspects)
+	return sequence(ctx, apply(r.writeContext, r.operator), r.awaitServers, r.checkKeptOut,
+		r.within(noticeTimeout, CheckWrites, r.checkKeys), r.awaitNodes, r.eventually(CheckDoctor, r.checkDoctor),
+		r.useLogin, r.addSuspects)
 }
 
 // forcing returns an action that runs a command which loses writes. The command must say so, with

@@ -179,7 +179,8 @@ func TestPlantedRepairBugsAreSimulated(t *testing.T) {
 		planted.TrustOldUsers:  "a denied user gets in",
 	} {
 		t.Run(string(bug), func(t *testing.T) {
-			cmd := exec.CommandContext(t.Context(), bench, "sim", "--duration", detectTimeout.String())
+			// The search ends with the first failure, usually within twenty seeds.
+			cmd := exec.CommandContext(t.Context(), bench, "sim", "--duration", "10m")
 			cmd.Env = append(os.Environ(), planted.Variable+"="+string(bug))
 			out, err := cmd.Output()
 			verdict := regexp.MustCompile(`FAIL: .*`).Find(out)
