@@ -132,6 +132,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	voters := integrity.Client{Directory: s.dir, Replica: s.replica}
 	s.integrity = integrity.New(integrity.Config{
 		Self: s.ID(), History: s.machine, Peers: voters, Repair: voters.ReplaceState, Interval: cfg.DigestInterval, Logger: s.log,
+		Forked: func() bool { return s.replica.Halted().IsFork() },
 		Leader: func() string {
 			id, _ := s.replica.Leader()
 			return id

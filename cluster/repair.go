@@ -16,6 +16,8 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/timing/tick"
+	commandv1 "trivet/proto/trivet/command/v1"
+	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
 // forkInterval is how often the leader looks for a server that has kept lost denials.
@@ -26,7 +28,7 @@ const servedFile = "served"
 
 // wireRepair starts what brings lost denials back.
 func (s *Server) wireRepair() {
-	s.tasks = append(s.tasks, s.reinstateFromForks, s.markServed)
+	s.tasks = append(s.tasks, s.recordForks, s.markServed)
 	if in := s.cfg.installation(); in != nil {
 		s.denials = &bootstrap.Denials{Installation: in, Root: s.machine.Root, IsLeader: s.replica.IsLeader, Reinstate: s.authority.Reinstate}
 		s.tasks = append(s.tasks, s.denials.Run)
@@ -47,25 +49,43 @@ func (s *Server) markServed(ctx context.Context) {
 	}
 }
 
-// reinstateFromForks repeats the denials that only a halted server has, until ctx is done. They then
-// stay in force even if an operator gives up that server's other writes.
-func (s *Server) reinstateFromForks(ctx context.Context) {
+// recordForks stores what halted servers report about lost writes, until ctx is done. Users then stay out while
+// such a server is down, and its denials stay in force even if an operator gives up its other writes.
+func (s *Server) recordForks(ctx context.Context) {
 	for tick.Wait(ctx, forkInterval) == nil {
 		for _, peer := range s.dir.ListForked() {
-			if !s.replica.IsLeader() {
-				break
-			}
-			if _, err := s.authority.Reinstate(ctx, peer.GetDenials()); err != nil {
-				s.log.Warn("failed to repeat lost denials; retrying", "server", peer.GetName(), "err", err)
+			if err := s.recordFork(ctx, peer); err != nil {
+				s.log.Warn("failed to record lost writes; retrying", "server", peer.GetName(), "err", err)
 			}
 		}
 	}
 }
 
+func (s *Server) recordFork(ctx context.Context, peer *peerv1.ServerInfo) error {
+	if !s.replica.IsLeader() {
+		return nil
+	}
+	root, err := s.authority.Reinstate(ctx, peer.GetDenials())
+	if err != nil {
+		return err
+	}
+	if row, _ := root.Server(peer.GetId()); row.GetForked() {
+		return nil
+	}
+	_, err = s.engine.Propose(ctx, s.local.Identity.String(), nil, &commandv1.Command{Op: &commandv1.Command_PutServer{
+		PutServer: &commandv1.PutServer{Server: &commandv1.ServerRow{
+			Id: peer.GetId(), Name: peer.GetName(), Address: peer.GetAddress(), BootId: peer.GetBootId(),
+			Version: peer.GetVersion(), CommandVersion: peer.GetCommandVersion(), Forked: true,
+		}},
+	}})
+	return err
+}
+
 // admitUser returns an error if a user must wait for a repair.
 func (s *Server) admitUser(user pki.ID) error {
-	if user.Role != pki.RoleOperator && (s.replica.Halted().IsFork() || len(s.dir.ListForked()) > 0) {
-		return errs.Errorf(codes.Unavailable, "the cluster has lost acknowledged writes, and admits only operators until it is repaired").
+	if user.Role != pki.RoleOperator && s.dir.HasFork() {
+		return errs.Errorf(codes.FailedPrecondition,
+			"the cluster has lost acknowledged writes, and admits only operators until it is repaired").
 			WithHint("an operator must run `trivet doctor`")
 	}
 	if s.denials != nil {

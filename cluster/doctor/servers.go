@@ -26,6 +26,8 @@ type server struct {
 	name   string
 	health *peerv1.HealthResponse // nil if err is set
 	err    error
+	// forked is [commandv1.ServerRow.Forked], which outlasts the server's process.
+	forked bool
 }
 
 func (s *server) responded() bool { return s.health.GetServer().GetId() == s.ID }
@@ -48,7 +50,7 @@ func (s *server) isHalted() bool {
 }
 
 // hasForked reports whether s keeps writes that the leader has lost.
-func (s *server) hasForked() bool { return s.fails(serverhealth.HistoryCheck) }
+func (s *server) hasForked() bool { return s.forked || s.fails(serverhealth.HistoryCheck) }
 
 // cannotLookUp reports whether the check "dns" in a server's response lists target.
 func cannotLookUp(h *peerv1.HealthResponse, target *server) bool {
@@ -218,6 +220,8 @@ func (f *facts) checkServers(out *findings, client *Client, hasQuorum bool) {
 		case f.isOutOfReach(s):
 			sub.add("reachable", unknown, "repair the connection between the servers",
 				"not checked: it runs, but %s cannot connect to it", self.GetName())
+		case s.err != nil && s.forked:
+			sub.add("reachable", critical, serverhealth.RepairFork, "it is down, and alone has the lost writes")
 		case s.err != nil:
 			hint := "start or reconnect the server"
 			if hasQuorum { // a replacement is a write

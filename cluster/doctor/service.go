@@ -168,7 +168,8 @@ func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts
 	f.local = s.DescribeLocal(req)
 	var wg sync.WaitGroup
 	for _, m := range members {
-		srv := &server{Member: m, name: s.cfg.Name(m.ID)}
+		row, _ := s.cfg.Root().Server(m.ID)
+		srv := &server{Member: m, name: s.cfg.Name(m.ID), forked: row.GetForked()}
 		f.servers = append(f.servers, srv)
 		if m.ID == s.cfg.Raft.ID() {
 			srv.health = f.local

@@ -74,10 +74,11 @@ func recoverArgs(c *harness.Cluster, server int, more ...string) []string {
 	return append([]string{"admin", "server", "recover", self, "--dir", dir, "--force"}, more...)
 }
 
-func TestServerFromAnOldDisk(t *testing.T) {
-	t.Parallel()
-	c := harness.StartServers(t)
-	mallory, alice := logIn(t, c, "client", "mallory"), logIn(t, c, "client", "alice")
+// startFromOldDisk leaves the first server with a write and a denial that the others have lost.
+func startFromOldDisk(t *testing.T) (c *harness.Cluster, mallory, alice login) {
+	t.Helper()
+	c = harness.StartServers(t)
+	mallory, alice = logIn(t, c, "client", "mallory"), logIn(t, c, "client", "alice")
 	disk, old := c.Dev.Path(c.Dev.Servers[1].Name), filepath.Join(t.TempDir(), "old")
 	requireNoError(t, c.Dev.Servers[1].Stop())
 	requireNoError(t, os.CopyFS(old, os.DirFS(disk)))
@@ -99,7 +100,32 @@ func TestServerFromAnOldDisk(t *testing.T) {
 	})
 	mallory.wantRefusal(t, "deny-list")
 	alice.wantRefusal(t, "lost acknowledged writes")
+	return c, mallory, alice
+}
 
+func TestLostWritesAreGivenUp(t *testing.T) {
+	t.Parallel()
+	c, mallory, alice := startFromOldDisk(t)
+	killServers(t, c, 0)
+	wait.Until(t, "the state has the loss", func() bool {
+		return strings.Contains(c.Trivet(t, harness.OperatorContext, "doctor").Out, "alone has the lost writes")
+	})
+	killServers(t, c, 1, 2)
+	startServers(t, c, 1)
+	c.Restart(t, 2)
+	awaitDoctor(t, c, 1, formatFinding("cluster", "history", "critical"))
+	alice.wantRefusal(t, "lost acknowledged writes")
+
+	c.MustRun(t, "admin", "server", "remove", "server-1")
+	wait.Until(t, "users are admitted", func() bool { return harness.Trivet(t, alice, "list").Code == 0 })
+	mallory.wantRefusal(t, "deny-list")
+	startServers(t, c, 0)
+	awaitExit(t, c, 0)
+}
+
+func TestServerFromAnOldDisk(t *testing.T) {
+	t.Parallel()
+	c, mallory, _ := startFromOldDisk(t)
 	killServers(t, c, 0, 1, 2)
 	c.MustRun(t, recoverArgs(c, 0)...)
 	c.Restart(t, 0)

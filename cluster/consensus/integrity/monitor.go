@@ -61,6 +61,8 @@ type Config struct {
 	Leader func() string
 	// Repair replaces the local state with that of the given server.
 	Repair func(ctx context.Context, from string) error
+	// Forked, if set, reports that the local state differs on purpose, because it has writes that the others lost.
+	Forked func() bool
 	Logger *slog.Logger
 	// Interval is the time between comparisons. It defaults to 3s.
 	Interval time.Duration
@@ -130,6 +132,10 @@ func (m *Monitor) Run(ctx context.Context) {
 
 // Compare runs one comparison and repairs the local state if necessary.
 func (m *Monitor) Compare(ctx context.Context) {
+	if m.cfg.Forked != nil && m.cfg.Forked() {
+		m.diverged.Store(false)
+		return
+	}
 	digests := m.cfg.History.Digests(m.cfg.History.Root().Revision())
 	if len(digests) == 0 {
 		return

@@ -77,3 +77,13 @@ func (d *Discovery) compareHistory(resp *peerv1.HelloResponse) {
 func (d *Directory) ListForked() []*peerv1.ServerInfo {
 	return slices.DeleteFunc(d.PeerInfos(), func(info *peerv1.ServerInfo) bool { return !info.GetForked() })
 }
+
+// HasFork reports whether a member is known to keep writes that the leader has lost, even if it is down.
+func (d *Directory) HasFork() bool {
+	for row := range d.root().Servers {
+		if row.GetForked() && findMember(d.cachedMembers(), row.GetId()) != nil {
+			return true
+		}
+	}
+	return d.raft.Halted().IsFork() || len(d.ListForked()) > 0
+}

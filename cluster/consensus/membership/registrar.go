@@ -24,7 +24,7 @@ const (
 // A Registrar keeps the server rows of the replicated state in step with the
 // running processes. All fields are required.
 //
-// Only a server itself writes its row, and only through the log. A row therefore shows that its
+// Only a server itself creates its row, unless it has forked, and only through the log. A row therefore shows that its
 // server has had Raft state, on which the [RaftGate] relies.
 type Registrar struct {
 	Local  Local

@@ -154,7 +154,7 @@ func (d *Denials) Admit(user pki.ID) error {
 		return errs.New(codes.PermissionDenied, fsm.ReasonIdentityDenied, "%s is on the deny-list", user)
 	}
 	if user.Role != pki.RoleOperator && d.awaitsRestore(root) {
-		return errs.Errorf(codes.Unavailable, "the servers are new, and admit only operators until the cluster's state is restored").
+		return errs.Errorf(codes.FailedPrecondition, "the servers are new, and admit only operators until the cluster's state is restored").
 			WithHint("an operator must run `trivet doctor`")
 	}
 	return nil

@@ -2465,8 +2465,11 @@ type ServerRow struct {
 	StartedAt      int64  `protobuf:"varint,7,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,8,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,9,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set by the leader if the server keeps acknowledged writes that the state
+	// lacks. Needs version 2.
+	Forked        bool `protobuf:"varint,10,opt,name=forked,proto3" json:"forked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerRow) Reset() {
@@ -2560,6 +2563,13 @@ func (x *ServerRow) GetModifyRevision() uint64 {
 		return x.ModifyRevision
 	}
 	return 0
+}
+
+func (x *ServerRow) GetForked() bool {
+	if x != nil {
+		return x.Forked
+	}
+	return false
 }
 
 // DedupeRow holds the results of the commands that a writer may still retry.
@@ -4138,7 +4148,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"created_at\x18\n" +
 	" \x01(\x03R\tcreatedAt\x12'\n" +
 	"\x0fcreate_revision\x18\v \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\f \x01(\x04R\x0emodifyRevision\"\x96\x02\n" +
+	"\x0fmodify_revision\x18\f \x01(\x04R\x0emodifyRevision\"\xae\x02\n" +
 	"\tServerRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -4149,7 +4159,9 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\n" +
 	"started_at\x18\a \x01(\x03R\tstartedAt\x12'\n" +
 	"\x0fcreate_revision\x18\b \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\t \x01(\x04R\x0emodifyRevision\"\xd4\x01\n" +
+	"\x0fmodify_revision\x18\t \x01(\x04R\x0emodifyRevision\x12\x16\n" +
+	"\x06forked\x18\n" +
+	" \x01(\bR\x06forked\"\xd4\x01\n" +
 	"\tDedupeRow\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x16\n" +
 	"\x06writer\x18\x02 \x01(\tR\x06writer\x12\x16\n" +
