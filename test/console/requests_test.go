@@ -134,7 +134,7 @@ func (f *fixture) testRequests(t *testing.T) {
 	b.awaitText("#capture-summary", "no intercept is running")
 	b.awaitText("#exchange", "GET /api/products/")
 	b.click("#replay")
-	b.awaitText(".toast", "nothing is listening on localhost")
+	b.awaitText(".toast", "no session or intercept")
 	b.click(".toast button")
 	b.click("#clear")
 	b.confirm()

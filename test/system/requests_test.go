@@ -63,7 +63,7 @@ func TestReplayAfterCrash(t *testing.T) {
 	want("--list", true, "/crash?code=*masked-1*")
 	want("--show", true, "Authorization: Bearer *masked-2*")
 	want("--show -o json", true, `"state": "aborted"`)
-	want("", false, "nothing is listening on localhost:")
+	want("", false, "no session or intercept")
 
 	p = run(80, "crash")
 	want("", false, "ended without a complete response")
@@ -77,7 +77,7 @@ func TestReplayAfterCrash(t *testing.T) {
 	// Requests also survive a trivet that cannot clean up.
 	_ = p.Signal(syscall.SIGKILL)
 	wait.Until(t, "nothing takes a replay", func() bool {
-		return strings.Contains(c.Trivet(t, harness.ClientContext, "replay").Err, "nothing is listening on localhost:")
+		return strings.Contains(c.Trivet(t, harness.ClientContext, "replay").Err, "no session or intercept")
 	})
 	want("--list", true, "202")
 }
@@ -120,7 +120,8 @@ func TestReplayIntoSession(t *testing.T) {
 	catch.await(t, "Waiting for requests")
 	call()
 	catch.wantExit(t, 0, `trivet run stock -- COMMAND\n  trivet replay \S+`)
-	want("replay", true, "from localhost")
+	want("replay", false, "no session or intercept")
+	want(fmt.Sprint("replay --to ", port), true, "from localhost")
 
 	// The session is for a pod, and this machine's localhost does not lead to its program.
 	other.Close()
@@ -137,5 +138,5 @@ func TestReplayIntoSession(t *testing.T) {
 
 	forward := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", "stock", fmt.Sprint(port))
 	forward.await(t, fmt.Sprint(":", port))
-	want("replay", false, "is forwarded to a pod")
+	want("replay", false, "no session or intercept")
 }

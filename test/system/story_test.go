@@ -278,9 +278,9 @@ func TestStory(t *testing.T) {
 	s.interrupt(s.debug(run, replay, "POST large"))
 
 	// The developer forgets to start the program, and also the arguments of replay.
-	const nothingListens = `nothing is listening.*\nHint: .*?: (trivet .* -- COMMAND)`
+	const noSession = `no session or intercept.*\nHint: .*?: (trivet .* -- COMMAND)`
 	for _, replay := range []string{replay, "trivet replay"} {
-		s.interrupt(s.debug(s.follow(replay, render.ExitConflict, nothingListens)[0], replay, "POST large"))
+		s.interrupt(s.debug(s.follow(replay, render.ExitConflict, noSession)[0], replay, "POST large"))
 	}
 
 	// The README adds -p to receive live requests.

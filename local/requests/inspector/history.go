@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -139,16 +138,28 @@ func (h *History) Get(id string, reveal bool) (Detail, error) {
 	return describe(id, e, reveal), nil
 }
 
-// Curl returns a request as a shell command. reveal turns masking off. header is as for [History.Replay].
-func (h *History) Curl(id string, reveal bool, header ...capture.Field) (string, error) {
+// UnknownAddress stands for the address of a program that is not known. curl refuses it.
+const UnknownAddress = "localhost:PORT"
+
+// Curl returns a request as a shell command. It leads to address, or else to the user's intercept or session, or
+// else to [UnknownAddress]. reveal turns masking off. header is as for [History.Replay].
+func (h *History) Curl(id string, reveal bool, address string, header ...capture.Field) (string, error) {
 	e, err := h.read(id, true)
 	if err != nil {
 		return "", err
 	}
-	if _, o := h.findReceiver(id, e); o != nil && o.Port != 0 { // the local port may have changed
-		e.Network, e.Address = o.Network, o.Address
-	} else if o != nil || e.Pod != "" {
+	switch _, o := h.findReceiver(id, e); {
+	case address != "":
+		e.Origin, err = ParseAddress(address)
+	case o == nil:
+		e.Network, e.Address = "tcp", UnknownAddress
+	case o.Port == 0:
 		e.Network, e.Address = "tcp", fmt.Sprint("localhost:", e.Port)
+	default:
+		e.Network, e.Address = o.Network, o.Address
+	}
+	if err != nil {
+		return "", err
 	}
 	setHeader(e, header)
 	return formatCurl(e, reveal)
@@ -165,7 +176,7 @@ func (h *History) HAREntry(id string) (json.RawMessage, error) {
 
 // Replay sends a request, with its real credentials, to the local port of the running intercept of its
 // workload and port. Without one, it goes to the pod's port in the workload's session, or else to the
-// workload itself if that is in OwnCluster, or else to localhost.
+// workload itself if that is in OwnCluster. Otherwise Replay fails, because any program may have that port.
 // Replay returns the ID of the new request, which may be in progress and needs another [Open].
 // The fields of header replace those with the same names.
 func (h *History) Replay(ctx context.Context, id string, header ...capture.Field) (string, error) {
@@ -178,28 +189,16 @@ func (h *History) replay(ctx context.Context, req replayRequest) (string, error)
 		return "", err
 	}
 	p, origin := h.findReceiver(req.ID, e)
-	intercepted := p != nil && origin.Port != 0
 	switch {
-	case p == nil && len(h.Errors) > 0: // the process that does not answer may be the receiver
-		return "", errors.Join(h.Errors...)
-	case p == nil && h.DialOwn != nil && e.Cluster == h.OwnCluster:
+	case p == nil && len(h.Errors) == 0 && h.DialOwn != nil && e.Cluster == h.OwnCluster:
 		dial := func(ctx context.Context) (net.Conn, error) { return h.DialOwn(ctx, e.Destination) }
 		d, err := h.replayFromHere(ctx, req, capture.Origin{Network: "tcp", Address: fmt.Sprint(e.Workload, ":", e.Port), Dial: dial})
 		return d.ID, err
-	case !intercepted && localapi.IsForward(h.stateDir, uint16(e.Port)): // the pod would repeat the side effects
+	case p == nil:
+		return "", h.explainNoReceiver(e.Destination)
+	case origin.Port == 0 && localapi.IsForward(h.stateDir, uint16(e.Port)): // the pod would repeat the side effects
 		return "", errs.Errorf(codes.FailedPrecondition, "localhost:%d is forwarded to a pod in the cluster", e.Port).
 			WithHint("end that forward, or run your program on another port and add --to PORT to the replay")
-	case p == nil:
-		const advice = "start your program first: trivet run %s -n %s -- COMMAND"
-		if o := h.findPortOwner(ctx, e.Port); o != nil {
-			return "", errs.Errorf(codes.FailedPrecondition,
-				"the request is for %s/%s, but the program on localhost:%d runs for %s/%s",
-				e.Namespace, e.Workload, e.Port, o.Namespace, o.Workload).
-				WithHint(advice+"; to choose a port yourself, add --to PORT to the replay",
-					errs.ShellQuote(e.Workload), errs.ShellQuote(e.Namespace))
-		}
-		d, err := h.replayFromHere(ctx, req, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice))
-		return d.ID, err
 	case p.Run == "":
 		return "", errs.Errorf(codes.FailedPrecondition,
 			"the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
@@ -213,31 +212,29 @@ func (h *History) IsOwn(r *Request) bool {
 	return h.DialOwn != nil && r.Workload != "" && r.Cluster == h.OwnCluster
 }
 
-// HasReceiver reports whether [History.Replay] sends r to an intercept or a
-// session, instead of to its port on localhost.
+// CheckReceiver returns an error unless the program to which [History.Replay] sends r is known.
+func (h *History) CheckReceiver(r *Request) error {
+	if h.HasReceiver(r) || h.IsOwn(r) {
+		return nil
+	}
+	return h.explainNoReceiver(r.Destination)
+}
+
+func (h *History) explainNoReceiver(d capture.Destination) error {
+	if len(h.Errors) > 0 { // the process that does not answer may be the receiver
+		return errors.Join(h.Errors...)
+	}
+	return errs.Errorf(codes.FailedPrecondition, "no session or intercept says where your build of %s runs", d.Workload).
+		WithHint("add --to PORT to the replay, or start your build with: trivet run %s -n %s -- COMMAND",
+			errs.ShellQuote(d.Workload), errs.ShellQuote(d.Namespace))
+}
+
+// HasReceiver reports whether [History.Replay] sends r to an intercept or a session.
 func (h *History) HasReceiver(r *Request) bool {
 	d := r.Destination
 	d.Cluster = r.Cluster // a file does not name it
 	p, _ := h.findReceiver("", &capture.Exchange{Origin: capture.Origin{Destination: d}})
 	return p != nil
-}
-
-// findPortOwner returns the intercept that leads to a port of localhost, or a session in which a
-// program listens on it, or nil.
-func (h *History) findPortOwner(ctx context.Context, port int) *capture.Origin {
-	for _, p := range h.Processes {
-		for _, o := range p.Origins {
-			to, _ := netip.ParseAddrPort(strings.Replace(o.Address, "localhost", "127.0.0.1", 1))
-			owns := to.Addr().IsLoopback() && int(to.Port()) == port
-			if o.Port == 0 {
-				owns, _ = listensMethod.Call(ctx, h.stateDir, p.name, port) // a session that has just ended owns nothing
-			}
-			if owns {
-				return &o
-			}
-		}
-	}
-	return nil
 }
 
 // findReceiver returns the process and port to which e would be replayed, or nil.

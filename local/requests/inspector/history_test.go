@@ -35,7 +35,7 @@ func TestRequestsOutliveTheirProcess(t *testing.T) {
 		func() { f.origin.Workload = "db"; f.start(new(capture.Store)) },
 	} {
 		start()
-		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: nothing is listening on localhost:1") {
+		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: no session or intercept says where your build of web runs") {
 			t.Errorf("replay to %+v: %v", f.origin, err)
 		}
 		f.stop()
@@ -118,7 +118,7 @@ func TestDamagedFileHidesNoOther(t *testing.T) {
 	if got := f.list(""); len(got) != 1 {
 		t.Errorf("history = %+v, want the request whose head is intact", got)
 	}
-	if _, err := f.open().Curl(ids[1], false); !errtest.Is(err, "NOT_FOUND: is damaged") {
+	if _, err := f.open().Curl(ids[1], false, ""); !errtest.Is(err, "NOT_FOUND: is damaged") {
 		t.Errorf("export of an incomplete body: %v", err)
 	}
 }

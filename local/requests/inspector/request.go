@@ -36,8 +36,6 @@ type Request struct {
 	// Err says why the request cannot be sent. NeedsSecrets is set if the reason is a masked value.
 	Err          error
 	NeedsSecrets bool
-	// NeedsAddress is set if only a file vouches for the port. A stranger must not choose among the user's local services.
-	NeedsAddress bool
 
 	replay replayRequest
 }
@@ -111,7 +109,6 @@ func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, 
 	r.replay.Header = header
 	own, saved := h.findCapture(entry)
 	sameDestination := own != nil && own.Namespace == e.Namespace && own.Workload == e.Workload && own.Port == e.Port
-	r.NeedsAddress = !sameDestination && !slices.ContainsFunc(h.Processes, func(p Process) bool { return p.serves(e.Destination) })
 	whyMasked := "the original request is not on this machine"
 	switch {
 	case own == nil:

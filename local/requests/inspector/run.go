@@ -138,15 +138,15 @@ func (h *History) replayFromHere(ctx context.Context, req replayRequest, to capt
 	return Detail{}, err
 }
 
-// podPortOrigin leads to the port of d on the localhost that dial reaches. advice is the hint if nothing
-// listens there, as a format for the workload and its namespace.
-func podPortOrigin(d capture.Destination, dial dialFunc, advice string) capture.Origin {
+// podPortOrigin leads to the port of d on the localhost of a session, which dial reaches.
+func podPortOrigin(d capture.Destination, dial dialFunc) capture.Origin {
 	address := fmt.Sprint("localhost:", d.Port)
 	return capture.Origin{Destination: d, Network: "tcp", Address: address, Dial: func(ctx context.Context) (net.Conn, error) {
 		conn, err := dial(ctx, "tcp", address)
 		if errors.Is(err, sockutil.ErrConnRefused) {
 			return nil, errs.Errorf(codes.FailedPrecondition, "nothing is listening on %s", address).
-				WithHint(advice+"; if it listens on another port, add --to PORT to the replay",
+				WithHint("start your program in the session: trivet exec %s -n %s -- COMMAND; "+
+					"if it listens on another port, add --to PORT to the replay",
 					errs.ShellQuote(d.Workload), errs.ShellQuote(d.Namespace))
 		}
 		return conn, err

@@ -35,11 +35,14 @@ func TestReplayCaught(t *testing.T) {
 	}
 
 	f.stop()
-	if _, err := f.open().Replay(t.Context(), d.ID); !errtest.Is(err, "FAILED_PRECONDITION: nothing is listening on localhost:1") {
+	if _, err := f.open().Replay(t.Context(), d.ID); !errtest.Is(err, "FAILED_PRECONDITION: no session or intercept says where your build of web runs") {
 		t.Errorf("Replay() without an intercept = %v", err)
 	}
-	if curl := must(f.open().Curl(d.ID, false)); !strings.Contains(curl, "http://localhost:1/order") {
-		t.Errorf("Curl() = %s, want the workload's port on this machine", curl)
+	if curl := must(f.open().Curl(d.ID, false, "")); !strings.Contains(curl, "http://localhost:PORT/order") {
+		t.Errorf("Curl() = %s, want no port to be guessed", curl)
+	}
+	if curl := must(f.open().Curl(d.ID, false, "3000")); !strings.Contains(curl, "http://localhost:3000/order") {
+		t.Errorf("Curl() = %s, want the given port", curl)
 	}
 	replay := must(f.open().ReplayTo(t.Context(), d.ID, "unix:"+f.origin.Address))
 	if saved := f.get(replay.ID); saved.Status != http.StatusFound || saved.ReplayOf != d.ID || (<-f.received).body != "item" {
@@ -88,30 +91,6 @@ func TestCutCopyIsNotReplayed(t *testing.T) {
 	}
 }
 
-func TestReplayAvoidsProgramOfOtherWorkload(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	id := f.catch("item", 0, true).ID
-	f.stop()
-	check := func(want string) {
-		t.Helper()
-		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: "+want) {
-			t.Errorf("Replay() = %v, want %s", err, want)
-		}
-	}
-	for want, dial := range map[string]dialFunc{
-		"runs for /db":         func(ctx context.Context, _, _ string) (net.Conn, error) { return f.origin.Dial(ctx) },
-		"nothing is listening": func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
-	} {
-		stop := must(ServeSession(f.dir, []capture.Destination{{Workload: "db"}}, dial, nil, func(err error) { t.Error(err) }))
-		check(want)
-		stop()
-	}
-	f.origin.Workload, f.origin.Network, f.origin.Address = "cart", "tcp", "127.0.0.1:1"
-	f.start(new(capture.Store))
-	check("runs for /cart")
-}
-
 func TestReplaySetsHeaders(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -124,7 +103,7 @@ func TestReplaySetsHeaders(t *testing.T) {
 			t.Errorf("received %v", got)
 		}
 	}
-	if curl := must(f.open().Curl(id, false, header...)); !strings.Contains(curl, "x-debug: 1") {
+	if curl := must(f.open().Curl(id, false, "", header...)); !strings.Contains(curl, "x-debug: 1") {
 		t.Errorf("Curl() = %s", curl)
 	}
 }

@@ -2,7 +2,6 @@ package inspector
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"net/http"
 	"slices"
@@ -23,8 +22,6 @@ const (
 	syncMethod localapi.Method[struct{}, Process] = "/requests/sync"
 	// replayMethod returns the ID of the new request, which may be in progress.
 	replayMethod localapi.Method[replayRequest, string] = "/requests/replay"
-	// listensMethod reports whether a program of a session accepts connections on a port.
-	listensMethod localapi.Method[int, bool] = "/requests/listens"
 	// clearMethod empties the memory and cancels the replays.
 	clearMethod localapi.Method[struct{}, struct{}] = "/requests/clear"
 )
@@ -145,7 +142,6 @@ func Register(mux *http.ServeMux, cfg Config) (stop func()) {
 	s.replays.SetLimit(maxReplays)
 	syncMethod.Handle(mux, s.sync)
 	replayMethod.Handle(mux, s.replay)
-	listensMethod.Handle(mux, s.listens)
 	clearMethod.Handle(mux, func(context.Context, struct{}) (struct{}, error) {
 		s.resetReplays(ctx)
 		s.saver.clear()
@@ -177,17 +173,6 @@ func (s *server) sync(context.Context, struct{}) (Process, error) {
 	return p, err
 }
 
-func (s *server) listens(ctx context.Context, port int) (bool, error) {
-	if s.cfg.dialSession == nil {
-		return false, nil
-	}
-	conn, err := s.cfg.dialSession(ctx, "tcp", fmt.Sprint("localhost:", port))
-	if err == nil {
-		_ = conn.Close()
-	}
-	return err == nil, nil
-}
-
 func (s *server) listOrigins() []capture.Origin {
 	origins := s.cfg.Origins()
 	for i := range origins {
@@ -208,7 +193,7 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 			WithHint("try again")
 	}
 	if rank == sessionRank {
-		e.Origin = podPortOrigin(e.Destination, s.cfg.dialSession, "start your program in the session: trivet exec %s -n %s -- COMMAND")
+		e.Origin = podPortOrigin(e.Destination, s.cfg.dialSession)
 	} else {
 		e.Origin = origins[i]
 	}

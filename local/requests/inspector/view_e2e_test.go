@@ -25,7 +25,7 @@ func TestCurl(t *testing.T) {
 		{"/", "a", ""},
 	} {
 		id := f.add(post(tt.target, "X: "+tt.header+"\r\n", tt.body), "")
-		command := must(f.open().Curl(id, false))
+		command := must(f.open().Curl(id, false, ""))
 		sh := exec.CommandContext(t.Context(), "sh")
 		sh.Stdin = strings.NewReader(command)
 		if out, err := sh.CombinedOutput(); err != nil || len(f.received) != 1 || !isPrintable(command) {
@@ -36,7 +36,7 @@ func TestCurl(t *testing.T) {
 		}
 	}
 	id := f.add(post("/", "@/etc/passwd: x\r\n", ""), "")
-	if command, err := f.open().Curl(id, false); err == nil {
+	if command, err := f.open().Curl(id, false, ""); err == nil {
 		t.Errorf("exported a header that curl reads from a file: %s", command)
 	}
 }

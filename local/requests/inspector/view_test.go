@@ -90,7 +90,7 @@ func TestReveal(t *testing.T) {
 	token := segment(`{"alg":"HS256"}`) + "." + segment(`{"sub":"ana","exp":1700000000}`) + ".c2ln"
 	id := f.add(post("/?code=SPRING", "Authorization: Bearer "+token+"\r\n", `{"pin":4711}`), "HTTP/1.1 200 \r\nSet-Cookie: s=hunter2\r\n\r\n")
 	for _, reveal := range []bool{false, true} {
-		d, curl := must(f.open().Get(id, reveal)), must(f.open().Curl(id, reveal))
+		d, curl := must(f.open().Get(id, reveal)), must(f.open().Curl(id, reveal, ""))
 		for text, values := range map[string][]string{fmt.Sprint(d): {"SPRING", token, `"pin": 4711`, "hunter2"}, curl: {"SPRING", token, ":4711"}} {
 			for _, value := range values {
 				if strings.Contains(text, value) != reveal {

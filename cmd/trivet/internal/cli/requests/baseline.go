@@ -1,7 +1,6 @@
 package requests
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,13 +126,10 @@ func (o *replayOptions) openCluster(
 func (o *replayOptions) sendsToWorkload(
 	ctx context.Context, a *cli.App, h *inspector.History, pool *client.Pool, r *inspector.Request,
 ) bool {
-	if o.address == "" && h.HasReceiver(r) {
-		return false
+	if o.address == "" {
+		return !h.HasReceiver(r)
 	}
-	if o.address == "" && h.IsOwn(r) {
-		return true
-	}
-	to, _ := inspector.ParseAddress(cmp.Or(o.address, strconv.Itoa(r.Port))) // sending reports the error
+	to, _ := inspector.ParseAddress(o.address) // sending reports the error
 	return isWorkload(ctx, a, pool, to.Address, r)
 }
 

@@ -54,7 +54,8 @@ Unless you set --to, the request goes to the first of these that applies:
   1. The local port of your intercept
   2. Your program in the workload's "trivet run" session, on the pod's port number
   3. The workload itself, if it is your own program or container under "trivet dev"
-  4. localhost, on the pod's port number
+
+If none applies, nothing is sent.
 
 The command waits up to 10 minutes for a response, so you have time to stop at a
 breakpoint. It never contacts the host that a file names, and does not follow
@@ -137,10 +138,11 @@ whole route, or most of the requests, could not be checked.`,
 	f.BoolVar(&o.curl, "curl", false, "Print the request as a curl command with masked credentials, and send nothing")
 	o.project.AddFlagsForKey(cmd, "reads")
 	project.MarkSensitive(f, "reads") // a wrong route repeats writes in the pod
-	for _, sending := range []string{"to", "expect", "diff", "reads", "writes", "site"} {
+	for _, sending := range []string{"expect", "diff", "reads", "writes", "site"} {
 		cmd.MarkFlagsMutuallyExclusive(sending, "list", "show", "curl")
 	}
 	cmd.MarkFlagsMutuallyExclusive("header", "list", "show")
+	cmd.MarkFlagsMutuallyExclusive("to", "list", "show")
 	cli.CompleteNoFiles(cmd, "to", "header", "ignore", "reads", "site")
 	cli.CompleteFlag(cmd, "baseline", cli.CompleteValues(baselineCluster, baselineRecording))
 	cli.CompleteFlag(cmd, "expect", cli.CompleteValues("2xx", "OK"))
@@ -194,7 +196,7 @@ func (o *replayOptions) run(ctx context.Context, a *cli.App, cmd *cobra.Command,
 	case err != nil:
 		return err
 	case o.curl:
-		return printCurl(a, h, requests[0].Detail, header)
+		return o.printCurl(a, h, requests[0].Detail, header)
 	case o.show:
 		for _, r := range requests {
 			err = cmp.Or(err, printRequest(a, r.Detail))
@@ -355,13 +357,16 @@ func printRequest(a *cli.App, d inspector.Detail) error {
 	return err
 }
 
-func printCurl(a *cli.App, h *inspector.History, d inspector.Detail, header capture.Fields) error {
-	command, err := h.Curl(d.ID, false, header...)
+func (o *replayOptions) printCurl(a *cli.App, h *inspector.History, d inspector.Detail, header capture.Fields) error {
+	command, err := h.Curl(d.ID, false, o.address, header...)
 	if err != nil {
 		return err
 	}
 	return render.Object(a.Printer(), map[string]string{"id": d.ID, "curl": command}, func(w io.Writer) error {
 		_, err := fmt.Fprintln(w, command)
+		if strings.Contains(command, inspector.UnknownAddress) {
+			a.Printer().Notef("No session or intercept says where your build runs. Replace PORT, or add --to PORT.")
+		}
 		if d.Masked {
 			a.Printer().Notef("To see the masked values, run 'trivet ui requests'.")
 		}

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -31,12 +32,14 @@ import (
 type machine struct {
 	*clitest.Fixture
 	dir string
+	// port is that of the pod.
+	port int
 }
 
 func newMachine(t *testing.T) *machine {
 	fx := clitest.New(t, 0, NewReplayCommand, NewCatchCommand)
 	_ = os.Remove(fx.Config)
-	return &machine{fx, filepath.Dir(fx.Config)}
+	return &machine{fx, filepath.Dir(fx.Config), 1}
 }
 
 func check(t *testing.T, err error) {
@@ -60,7 +63,7 @@ func (m *machine) save(exchanges ...exchange) string {
 	check(m.T, err)
 	file, err := inspector.NewHARFile(m.dir, path)
 	check(m.T, err)
-	r := store.NewRecorder(capture.Origin{Destination: capture.Destination{Namespace: "shop", Workload: "api", Port: 1}, Pod: "api-0"})
+	r := store.NewRecorder(capture.Origin{Destination: capture.Destination{Namespace: "shop", Workload: "api", Port: m.port}, Pod: "api-0"})
 	for _, e := range exchanges {
 		var line []byte
 		if e.line != "" {
@@ -420,12 +423,24 @@ func TestGRPC(t *testing.T) {
 	colleague.want(5, good.replay(owner.save(call)), "binary body")
 }
 
+func TestNothingGoesToAGuessedPort(t *testing.T) {
+	owner, colleague, stranger := newMachine(t), newMachine(t), startProgram(t, respond("ok"))
+	owner.port = int(netip.MustParseAddrPort(stranger.address).Port())
+	file := owner.save(get("/cart", "ok"), exchange{line: "POST /pay HTTP/1.1", header: "Host: a\n", status: "HTTP/1.1 500 "})
+	refusal := []string{"no session or intercept says where your build of api runs", "--to PORT", " run api -n shop"}
+	for _, args := range []string{"", file + " --diff", file + " --writes", file + "#2 --expect 2xx"} {
+		owner.want(5, "replay "+args, refusal...)
+	}
+	colleague.want(5, "replay "+file, refusal...)
+	owner.want(0, "replay --curl", "http://localhost:PORT/pay", "Replace PORT")
+	owner.want(0, "replay --curl --to 3000", "http://localhost:3000/pay")
+	stranger.wantSeen(t)
+}
+
 func TestFileFindsSessionOfColleague(t *testing.T) {
 	colleague, p := newMachine(t), startProgram(t, respond("ok"))
 	owner := newMachine(t)
 	file := owner.save(get("/a", "ok"), get("/b", "ok"))
-	owner.want(5, "replay "+file, "nothing is listening on localhost:1")
-	colleague.want(2, "replay "+file, "port 1 of shop/api", "--to PORT", "trivet run api -n shop")
 	stop, err := inspector.ServeSession(colleague.dir, []capture.Destination{{Cluster: "context theirs", Namespace: "shop", Workload: "api"}},
 		func(_ context.Context, network, _ string) (net.Conn, error) { return net.Dial(network, p.address) }, nil, func(err error) { t.Error(err) })
 	check(t, err)

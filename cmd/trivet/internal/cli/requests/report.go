@@ -51,7 +51,7 @@ type reportView struct {
 func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.History, all []*inspector.Request) error {
 	defer connectOwn(a, h)()
 	candidates := verdict.ListCandidates(all, o.rules)
-	if err := o.checkDestinations(h, candidates); err != nil {
+	if err := o.checkDestinations(a, h, candidates); err != nil {
 		return err
 	}
 	base, err := o.openBaseline(ctx, a, h, candidates)
@@ -204,18 +204,18 @@ func (o *replayOptions) mayGainFromReads(all []*inspector.Request, report *verdi
 }
 
 // checkDestinations returns an error unless the user's program for each request is known.
-func (o *replayOptions) checkDestinations(h *inspector.History, requests []*inspector.Request) error {
+func (o *replayOptions) checkDestinations(a *cli.App, h *inspector.History, requests []*inspector.Request) error {
+	if o.address != "" {
+		return nil
+	}
 	for _, r := range requests {
-		switch {
-		case o.address != "":
-		case r.Port == 0:
+		if r.Port == 0 {
 			return render.Usagef("the file does not say which workload its requests are for").
 				WithHint("add --to PORT, with the port of your program")
-		case r.NeedsAddress && !h.IsOwn(r):
-			return render.Usagef("the file is for port %d of %s/%s, for which you have no session or intercept",
-				r.Port, r.Namespace, r.Workload).
-				WithHint("add --to PORT, with the port of your program, or start it with: trivet run %s -n %s -- COMMAND",
-					errs.ShellQuote(r.Workload), errs.ShellQuote(r.Namespace))
+		}
+		if err := h.CheckReceiver(r); err != nil {
+			a.SuggestCluster(r.Cluster)
+			return err
 		}
 	}
 	return nil

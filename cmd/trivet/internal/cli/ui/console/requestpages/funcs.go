@@ -90,10 +90,10 @@ func layOutPhases(p inspector.Phases) []phase {
 // hasIntercept reports whether an intercept delivered the request to a local process.
 func hasIntercept(d inspector.Detail) bool { return d.Pod == "" && d.Intercept != "" }
 
-// suggestPort returns the local port to which the request was replayed, or a common one.
+// suggestPort returns the local port to which the request was replayed, if any.
 func suggestPort(d inspector.Detail) string {
 	if port, ok := strings.CutPrefix(d.To, "localhost:"); ok {
 		return port
 	}
-	return "8080"
+	return ""
 }

@@ -103,7 +103,7 @@ func clearRequests(r *console.Request, h *inspector.History) (console.Result, er
 }
 
 func exportCurl(r *console.Request, h *inspector.History) (console.File, error) {
-	command, err := h.Curl(r.Param("id"), isRevealed(r, r.Param("id")))
+	command, err := h.Curl(r.Param("id"), isRevealed(r, r.Param("id")), "")
 	return console.File{Name: "request.sh", Content: []byte(command)}, err
 }
 
