@@ -1,6 +1,7 @@
 package files
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -10,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/internal/sys/fsutil"
+	"trivet/internal/output/outfile"
 )
 
 // maxNames is the number of variables that a message names.
@@ -57,7 +58,7 @@ func (l *Local) applyEnv(workload map[string]string) error {
 	if l.opts.envFile != "" {
 		data, omitted := encodeEnv(l.opts.format(), slices.Concat(env, fixed))
 		l.warnEnv(omitted, "not representable in format "+l.opts.format(), "a .json file holds any name, and a .sh file any value")
-		if err := fsutil.WriteFile(l.opts.envFile, data, 0o600); err != nil {
+		if err := outfile.Write(nil, l.opts.envFile, bytes.NewReader(data), 0o600); err != nil {
 			return fmt.Errorf("--env-file: %w", err)
 		}
 	}

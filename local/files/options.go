@@ -2,7 +2,6 @@ package files
 
 import (
 	"cmp"
-	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 )
 
@@ -29,7 +29,8 @@ func (o *Options) AddFlags(f *pflag.FlagSet) {
 		"Use the container with this `name` (default: the one with the port, or else kubectl's default)")
 	f.StringArrayVarP(&o.envFlags, "env", "e", nil,
 		"Set a variable with `NAME=VALUE`. Pass 'NAME' to always use the pod's value, or 'NAME-' to omit the variable (repeatable)")
-	f.StringVar(&o.envFile, "env-file", "", "Write the pod's environment to this `file`: .json, .sh, or else dotenv")
+	f.StringVar(&o.envFile, "env-file", "",
+		"Write the pod's environment to this `file`, which must not be your own: .json, .sh, or else dotenv")
 	f.StringVar(&o.mount, "mount", "", "Keep a copy of the container's volumes in this empty `directory`")
 	f.StringArrayVar(&o.volumeFlags, "volume", nil,
 		"Include the volume at `PATH`, if trivet would skip it. To exclude a directory, add a hyphen, as in '/data-' (repeatable)")
@@ -86,13 +87,7 @@ func (o *Options) validateEnvFile() error {
 	if o.envFile == "" {
 		return nil
 	}
-	if _, err := os.Stat(filepath.Dir(o.envFile)); err != nil {
-		return render.Usagef("invalid --env-file: %w", err)
-	}
-	if info, err := os.Stat(o.envFile); err == nil && !info.Mode().IsRegular() {
-		return render.Usagef("invalid --env-file: %s is not a regular file", o.envFile)
-	}
-	return nil
+	return cmp.Or(outfile.RefuseStdout("--env-file", o.envFile), outfile.Check(o.envFile))
 }
 
 func (o *Options) parseVolumes() error {
@@ -117,7 +112,7 @@ func (o *Options) parseVolumes() error {
 	if err := checkCopyDir(o.mount); err != nil {
 		return badMount(err)
 	}
-	return nil
+	return outfile.RefuseStdout("--mount", o.mount)
 }
 
 func badMount(err error) error {

@@ -1,17 +1,17 @@
 package profiling
 
 import (
-	"cmp"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"strings"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 )
@@ -27,7 +27,7 @@ func formatOf(path string) func(*stackprof.Profile, io.Writer) error {
 		return writeFlameGraph
 	case ext == ".gz", ext == ".pprof":
 		return (*stackprof.Profile).WritePprof
-	case ext == ".folded", ext == ".txt", path == "-":
+	case ext == ".folded", ext == ".txt", path == outfile.Stdout:
 		return (*stackprof.Profile).WriteFolded
 	}
 	return nil
@@ -41,31 +41,14 @@ func CheckFiles(out *render.Printer, paths []string) error {
 		case formatOf(path) == nil:
 			return render.Usagef("cannot tell the format of %s from its name", path).
 				WithHint("end it in .html for a flame graph, .pb.gz for pprof or .folded for folded stacks")
-		case path == "-" && out.Format.Structured():
+		case path == outfile.Stdout && out.Format.Structured():
 			return render.Usagef("a profile cannot be printed as %s", out.Format).WithHint("name a file, or omit -o")
-		case path == "-":
-			continue
 		}
-		if err := checkWritable(path); err != nil {
-			return render.Usagef("write profile: %w", err)
+		if err := outfile.Check(path); err != nil {
+			return err
 		}
 	}
 	return nil
-}
-
-func checkWritable(path string) error {
-	info, statErr := os.Lstat(path)
-	if statErr == nil && !info.Mode().IsRegular() && !info.IsDir() {
-		return nil // closing a pipe would end its reader
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o666)
-	if err != nil {
-		return err
-	}
-	if err := f.Close(); err != nil || !errors.Is(statErr, os.ErrNotExist) {
-		return err
-	}
-	return os.Remove(path)
 }
 
 // Save writes p to files that [CheckFiles] has accepted.
@@ -80,18 +63,15 @@ func Save(out *render.Printer, paths []string, p *stackprof.Profile) (err error)
 }
 
 func saveFile(out *render.Printer, path string, p *stackprof.Profile) error {
-	if path == "-" {
-		return p.WriteFolded(out.Out)
-	}
-	f, err := os.Create(path)
-	if err != nil {
+	var content bytes.Buffer
+	if err := formatOf(path)(p, &content); err != nil {
 		return err
 	}
-	if err := cmp.Or(formatOf(path)(p, f), f.Close()); err != nil {
-		return err
+	err := outfile.Write(out.Out, path, &content, 0o666)
+	if err == nil && path != outfile.Stdout {
+		out.Notef("Saved %s", path)
 	}
-	out.Notef("Saved %s", path)
-	return nil
+	return err
 }
 
 // SaveStacks is like [Save] for the stacks that a module has recorded, and explains their gaps.

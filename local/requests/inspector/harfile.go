@@ -1,18 +1,14 @@
 package inspector
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
-
-	"github.com/moby/sys/atomicwriter"
-	"google.golang.org/grpc/codes"
 
 	"trivet/internal/build"
-	"trivet/internal/errs"
-	"trivet/internal/format"
+	"trivet/internal/output/outfile"
+	"trivet/internal/output/render"
 )
 
 // harEnd follows the last entry of a [HARFile].
@@ -28,27 +24,20 @@ type HARFile struct {
 	end     int64 // the offset of harEnd
 }
 
-// NewHARFile checks that path can be written. The first request replaces a HAR file that is
-// there, and any other file is an error. stateDir is the CLI's state directory.
+// NewHARFile checks that path can be written, which the first request does. stateDir is the CLI's state
+// directory. The caller must close the result.
 func NewHARFile(stateDir, path string) (*HARFile, error) {
-	if info, err := os.Lstat(path); err == nil {
-		replaceable := info.Mode().IsRegular()
-		if replaceable && info.Size() > 0 {
-			_, err = readHAR(path)
-		}
-		if errors.Is(err, format.ErrNewer) {
-			return nil, fmt.Errorf("replace %s: %w", path, err)
-		}
-		if !replaceable || err != nil {
-			return nil, errs.Errorf(codes.AlreadyExists, "%s exists and is not a HAR file", path).
-				WithHint("remove it, or choose another name")
-		}
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // it is updated in place
+		return nil, render.Usagef("%s is not a regular file", path)
 	}
-	probe, err := os.CreateTemp(filepath.Dir(path), ".trivet-")
-	if failure, ok := errors.AsType[*fs.PathError](err); ok {
-		return nil, fmt.Errorf("cannot write %s: %w", path, failure.Err)
+	return &HARFile{path: path, archive: archiveIn(stateDir)}, outfile.Check(path)
+}
+
+// Close lets a later catch replace the file.
+func (f *HARFile) Close() {
+	if f.Count > 1 {
+		outfile.Record(f.path)
 	}
-	return &HARFile{path: path, archive: archiveIn(stateDir)}, errors.Join(err, probe.Close(), os.Remove(probe.Name()))
 }
 
 // Add appends a finished request of the history.
@@ -67,7 +56,7 @@ func (f *HARFile) Add(id string) error {
 		const start = `{"log": {"version": "1.2", "creator": {"name": "trivet", "version": %q}, ` +
 			`"comment": "Credentials are masked.", "pages": [], "entries": [`
 		text = fmt.Appendf(nil, start+"\n%s"+harEnd, build.Version, entry)
-		err = atomicwriter.WriteFile(f.path, text, 0o600)
+		err = outfile.Write(nil, f.path, bytes.NewReader(text), 0o600)
 	default:
 		text = fmt.Appendf(nil, ",%s"+harEnd, entry)
 		err = f.replaceEnd(text)

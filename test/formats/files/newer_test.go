@@ -119,7 +119,7 @@ func TestUnknownFilesAreRefusedAndKept(t *testing.T) {
 		"HAR": {"home", newerHAR, func(ctx context.Context) error {
 			return second(inspector.Open(ctx, cliDir).LoadFile(harFile, nil, ""))
 		}, refusal},
-		"HAR to replace": {"home", newerHAR, func(context.Context) error { return second(inspector.NewHARFile(cliDir, harFile)) }, refusal},
+		"HAR to replace": {"home", newerHAR, func(context.Context) error { return second(inspector.NewHARFile(cliDir, harFile)) }, "already exists"},
 		"bundle": {"module", func() {}, func(context.Context) error {
 			var raw bytes.Buffer
 			w := tar.NewWriter(&raw)

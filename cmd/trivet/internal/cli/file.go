@@ -1,45 +1,25 @@
 package cli
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 
-	"google.golang.org/grpc/codes"
-
-	"trivet/internal/errs"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 	"trivet/internal/sys/fsutil"
 )
 
-// WriteNewFile atomically creates a file with mode 0600 and the content of r. It
-// fails if the file exists.
-func WriteNewFile(file string, r io.Reader) error {
-	tmp, err := fsutil.Create(filepath.Join(filepath.Dir(file), "."+filepath.Base(file)+"."+rand.Text()[:10]), 0o600)
-	if err != nil {
-		return fmt.Errorf("write %s: %w", file, err)
+// PrinterBeside returns the printer for the result of a command that writes a file. If the file
+// is standard output, the result goes to standard error.
+func (a *App) PrinterBeside(file string) *render.Printer {
+	p := a.Printer()
+	if file == outfile.Stdout {
+		p.Out = a.Err
 	}
-	_, err = io.Copy(tmp, r)
-	err = errors.Join(err, tmp.Sync(), tmp.Close())
-	if err == nil {
-		// Unlike Rename, Link never replaces an existing file.
-		err = os.Link(tmp.Name(), file)
-	}
-	rerr := os.Remove(tmp.Name())
-	if err == nil {
-		err = rerr
-	}
-	if errors.Is(err, os.ErrExist) {
-		return errs.Errorf(codes.AlreadyExists, "%s already exists", file).WithHint("remove it or choose another file name")
-	}
-	if err != nil {
-		return fmt.Errorf("write %s: %w", file, err)
-	}
-	return fsutil.SyncDir(filepath.Dir(file))
+	return p
 }
 
 // maxTokenText limits the size of a token file.

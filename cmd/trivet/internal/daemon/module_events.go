@@ -12,6 +12,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli/module"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 	"trivet/node/module/eventfile"
 	"trivet/node/module/instance"
@@ -26,6 +27,9 @@ func (r *moduleRun) runAndSave(ctx context.Context, b *modbundle.Bundle) error {
 	err := module.AsCaller(func() (err error) {
 		if info, err := os.Lstat(r.saveEvents); err == nil && !info.Mode().IsRegular() {
 			return render.Usagef("%s is not a regular file", r.saveEvents)
+		}
+		if err := cmp.Or(outfile.RefuseStdout("--save-events", r.saveEvents), outfile.Check(r.saveEvents)); err != nil {
+			return err
 		}
 		file, err = os.CreateTemp(filepath.Dir(r.saveEvents), filepath.Base(r.saveEvents)+".*")
 		return err
@@ -46,7 +50,7 @@ func (r *moduleRun) runAndSave(ctx context.Context, b *modbundle.Bundle) error {
 	}
 	err = cmp.Or(events.Close(), file.Close())
 	if err == nil {
-		err = module.AsCaller(func() error { return os.Rename(file.Name(), r.saveEvents) })
+		err = module.AsCaller(func() error { return outfile.Move(file.Name(), r.saveEvents) })
 	}
 	if err != nil {
 		return errors.Join(runErr, fmt.Errorf("save events: %w", err))

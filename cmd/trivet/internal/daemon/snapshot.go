@@ -20,6 +20,7 @@ import (
 	"trivet/cluster/backup/archive"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 )
 
@@ -68,14 +69,10 @@ func inspectSnapshot(a *cli.App, path, save string) error {
 	if err != nil {
 		return errs.Errorf(codes.DataLoss, "%s: %w", path, err).WithHint("use another snapshot")
 	}
-	content := io.NewSectionReader(f, 0, math.MaxInt64)
-	switch save {
-	case "":
+	if save == "" {
 		err = printSnapshot(a, s.Meta)
-	case "-":
-		_, err = io.Copy(a.Out, content)
-	default:
-		err = cli.WriteNewFile(save, content)
+	} else {
+		err = outfile.WriteNew(a.Out, save, io.NewSectionReader(f, 0, math.MaxInt64), 0o600)
 	}
 	if missing := s.Meta.MissingBundles(); err == nil && len(missing) > 0 {
 		return render.PartialFailuref("the snapshot can be restored, but lacks module bundles: %s", strings.Join(missing, ", "))

@@ -12,6 +12,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 )
 
@@ -50,6 +51,9 @@ command also renews the root, and replaces the credentials that you name.`,
 		Example: `  trivet admin ca init prod server/server-1 operator/alice --dir pki`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := outfile.RefuseStdout("--dir", o.Dir); err != nil {
+				return err
+			}
 			o.Cluster, o.Final = args[0], cmd.Flags().Changed("ttl")
 			for _, id := range args[1:] {
 				role, name, _ := strings.Cut(id, "/")

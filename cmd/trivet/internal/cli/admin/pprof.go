@@ -2,14 +2,12 @@ package admin
 
 import (
 	"bytes"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/errs"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 	"trivet/internal/runtime/selfprofile"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -62,15 +60,16 @@ func newPprofCmd(a *cli.App, fetch fetchProfile) *cobra.Command {
 			return err
 		}
 		file, size := q.Args[1], uint64(len(resp.GetProfile()))
-		if err := cli.WriteNewFile(file, bytes.NewReader(resp.GetProfile())); err != nil {
+		if err := outfile.Write(a.Out, file, bytes.NewReader(resp.GetProfile()), 0o600); err != nil {
 			return err
 		}
-		return a.Printer().Resultf(map[string]any{"file": file, "bytes": size}, "saved %s (%s)", file, render.Bytes(size))
+		return a.PrinterBeside(file).Resultf(map[string]any{"file": file, "bytes": size}, "saved %s (%s)", file, render.Bytes(size))
 	}
 	cmd := &cobra.Command{
 		Use: "pprof NAME FILE",
 		Long: `This command profiles trivet itself. To profile a workload, use
-"trivet profile". FILE must not exist yet. Read the result with "go tool pprof".
+"trivet profile". Read the result with "go tool pprof". A FILE of - is standard
+output.
 
 Requires the operator role. The command works even if the cluster has no leader.`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -89,8 +88,8 @@ Requires the operator role. The command works even if the cluster has no leader.
 				return err
 			}
 			// Fail now, because what the profile shows may be gone by a second attempt.
-			if _, err := os.Lstat(args[1]); err == nil {
-				return errs.Errorf(codes.AlreadyExists, "%s already exists", args[1]).WithHint("remove it or choose another file name")
+			if err := outfile.Check(args[1]); err != nil {
+				return err
 			}
 			return a.WithAPITimeout(cli.DefaultTimeout+time.Duration(req.GetDuration()), save)(cmd, args)
 		},

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 	"trivet/internal/rpc/chunks"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -25,8 +26,8 @@ func newSnapshotSaveCmd(a *cli.App) *cobra.Command {
 		Use:   "save FILE",
 		Short: "Save a snapshot of the cluster state",
 		Long: `The snapshot includes every acknowledged write and the module bundles. FILE must
-not exist yet. If a bundle is lost, the snapshot is saved without it, and the
-exit code is 1.
+not exist yet, and - is standard output. If a bundle is lost, the snapshot is
+saved without it, and the exit code is 1.
 
 Secrets in the snapshot are encrypted with the servers' keyring. The keyring is
 not included, so back it up separately.`,
@@ -38,17 +39,17 @@ not included, so back it up separately.`,
 				return err
 			}
 			size, missing := uint64(0), []string{}
-			err = cli.WriteNewFile(q.Args[0], chunks.Reader(func() ([]byte, error) {
+			err = outfile.WriteNew(a.Out, q.Args[0], chunks.Reader(func() ([]byte, error) {
 				c, err := stream.Recv()
 				missing = append(missing, c.GetMissingBundles()...)
 				size += uint64(len(c.GetData()))
 				return c.GetData(), err
-			}))
+			}), 0o600)
 			if err != nil {
 				return err
 			}
 			v := map[string]any{"file": q.Args[0], "bytes": size, "missingBundles": missing}
-			err = a.Printer().Resultf(v, "saved %s (%s)", q.Args[0], render.Bytes(size))
+			err = a.PrinterBeside(q.Args[0]).Resultf(v, "saved %s (%s)", q.Args[0], render.Bytes(size))
 			return cmp.Or(err, reportMissing("saved", missing))
 		}),
 	}

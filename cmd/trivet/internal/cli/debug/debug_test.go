@@ -211,6 +211,12 @@ func TestDebugKubeconfig(t *testing.T) {
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("mode = %v, %v; want 0600", st.Mode(), err)
 	}
+	if out, stderr, _ := fx.Run("debug", "kubeconfig", "--node", address, "--file", "-"); !strings.Contains(out, "client-key-data: ") {
+		t.Errorf("to standard output: %s%s", out, stderr)
+	}
+	if err := os.WriteFile(file, append(raw, "# mine"...), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	if _, stderr, code := fx.Run("debug", "kubeconfig", "--node", address, "--file", file); code != render.ExitConflict {
 		t.Errorf("existing file: exit %d, %s", code, stderr)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
@@ -34,18 +35,21 @@ Requires the operator role.`,
 			if req.Id == "" {
 				return render.Usagef("--user is required").WithHint("specify a Kubernetes user name")
 			}
+			if err := outfile.Check(file); err != nil {
+				return err
+			}
 			r, err := api.GetDebugKubeconfig(ctx, req)
 			if err != nil {
 				return err
 			}
-			if err := cli.WriteNewFile(file, strings.NewReader(r.GetDebugKubeconfig())); err != nil {
+			if err := outfile.Write(t.a.Out, file, strings.NewReader(r.GetDebugKubeconfig()), 0o600); err != nil {
 				return err
 			}
 			v := map[string]any{"file": file, "user": req.GetId(), "groups": append([]string{}, req.GetGroups()...)}
-			return t.a.Printer().Resultf(v, "saved %s for user %s", file, render.Clean(req.GetId()))
+			return t.a.PrinterBeside(file).Resultf(v, "saved %s for user %s", file, render.Clean(req.GetId()))
 		}),
 	}
-	cmd.Flags().StringVar(&file, "file", "kubeconfig", "Write the kubeconfig to this new `file`")
+	cmd.Flags().StringVar(&file, "file", "kubeconfig", "Write the kubeconfig to this `file`, or - for standard output")
 	cmd.Flags().StringVar(&req.Id, "user", "", "Kubernetes user `name` (default: your login name)")
 	cmd.Flags().StringArrayVar(&req.Groups, "group", nil, "Kubernetes `group` (repeatable)")
 	return cmd

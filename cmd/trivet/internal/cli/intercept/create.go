@@ -41,7 +41,7 @@ Unlike "trivet run", this command does not give your program access to the pod's
 network. If you omit the workload or a flag, it is read from the nearest
 trivet.yaml.`,
 		Example: `  trivet intercept checkout -p 8080
-  trivet intercept checkout -p 3000:http --env-file .env --detach
+  trivet intercept checkout -p 3000:http --env-file pod.env --detach
   trivet intercept checkout -p 8080 -H 'x-dev: me'
   trivet intercept checkout -p 8080 --route /prices --key mine
   trivet intercept checkout -p 8080 --wiretap`,

@@ -14,6 +14,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbuild"
+	"trivet/internal/output/render"
 )
 
 func TestMain(m *testing.M) { clitest.Main(m) }
@@ -139,6 +140,24 @@ func TestBareNameIsNoPath(t *testing.T) {
 		if out, stderr, _ := fx.Run(strings.Fields("module " + command)...); !strings.Contains(out+stderr, want) {
 			t.Errorf("module %s: want %q in:\n%s%s", command, want, out, stderr)
 		}
+	}
+}
+
+func TestBuildKeepsOtherFiles(t *testing.T) {
+	fx := clitest.New(t, 1, NewCommand)
+	for _, name := range []string{"oom-kill.trivet", "oom-kill.trivet.sig"} {
+		t.Chdir(t.TempDir())
+		if err := os.WriteFile(name, []byte("mine"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, stderr, code := fx.Run("module", "build", "oom-kill", "--key-file", "key")
+		if text, _ := os.ReadFile(name); string(text) != "mine" || code != render.ExitConflict {
+			t.Errorf("the build beside %s exited with %d: %s", name, code, stderr)
+		}
+	}
+	out, stderr, _ := fx.Run("module", "build", "oom-kill", "--file", "-")
+	if !isBundle([]byte(out)) || !strings.Contains(stderr, "module oom-kill") {
+		t.Errorf("a build to standard output printed %d bytes and %q", len(out), stderr)
 	}
 }
 

@@ -2,16 +2,20 @@
 package module
 
 import (
+	"bytes"
+	"crypto/ed25519"
 	"errors"
 	"io"
 	"os"
+	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/output/outfile"
+	"trivet/internal/output/render"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -52,12 +56,13 @@ key to FILE.pub.` + SourceHelp,
 			if err != nil {
 				return err
 			}
-			write := os.WriteFile
 			if out == "" {
-				// The module chooses this name, and may have come with a link of that name.
-				out, write = b.Manifest.Name+bundleSuffix, fsutil.ReplaceFile
+				out = b.Manifest.Name + bundleSuffix
 			}
-			if err := write(out, raw, 0o644); err != nil {
+			if keyFile != "" && (out == outfile.Stdout || keyFile == outfile.Stdout) {
+				return render.Usagef("a signed bundle and its key must be files, and not %s", outfile.Stdout)
+			}
+			if err := writeBuilt(a, out, raw, isBundle); err != nil {
 				return err
 			}
 			if keyFile != "" {
@@ -69,7 +74,7 @@ key to FILE.pub.` + SourceHelp,
 		},
 	}
 	loader = NewLoader(a, cmd)
-	cmd.Flags().StringVar(&out, "file", "", "Output `file` (default NAME"+bundleSuffix+")")
+	cmd.Flags().StringVar(&out, "file", "", "Output `file`, or - for standard output (default NAME"+bundleSuffix+")")
 	cmd.Flags().StringVar(&keyFile, "key-file", "", "Sign the bundle with the private key in this `file`")
 	return cmd
 }
@@ -84,7 +89,27 @@ type moduleView struct {
 
 func showBundle(a *cli.App, file string, b *modbundle.Bundle, d modbundle.Digest) error {
 	v := moduleView{file, b.Manifest.Name, b.Manifest.Version, d.String()}
-	return a.Printer().Resultf(v, "%s: module %s %s, %s", v.File, v.Name, v.Version, v.Digest)
+	return a.PrinterBeside(file).Resultf(v, "%s: module %s %s, %s", v.File, v.Name, v.Version, v.Digest)
+}
+
+// writeBuilt writes a product of a build. Builds often run with a new home directory, and nobody edits
+// their products, so it also replaces a file without a record if isProduct accepts its content.
+func writeBuilt(a *cli.App, path string, content []byte, isProduct func([]byte) bool) error {
+	switch info, err := os.Lstat(path); {
+	case err != nil || path == outfile.Stdout:
+	case info.Mode().IsRegular():
+		if old, _ := readBundle(path); isProduct(old) {
+			return fsutil.ReplaceFile(path, content, 0o644)
+		}
+	case info.Mode()&os.ModeSymlink != 0 && strings.Contains(filepath.Base(path), bundleSuffix): // it may have come with the module
+		return render.Usagef("%s is a symbolic link", path).WithHint("remove it, or choose another name with --file")
+	}
+	return outfile.Write(a.Out, path, bytes.NewReader(content), 0o644)
+}
+
+func isBundle(content []byte) bool {
+	_, err := modbundle.Open(content)
+	return err == nil
 }
 
 // readBundle reads at most one byte more than the maximum bundle size.
@@ -109,7 +134,8 @@ func sign(a *cli.App, bundle string, digest modbundle.Digest, keyFile string) er
 	if err != nil {
 		return err
 	}
-	return fsutil.ReplaceFile(bundle+signatureSuffix, modbundle.Sign(key, digest), 0o644)
+	isSignature := func(content []byte) bool { return len(content) == ed25519.SignatureSize }
+	return writeBuilt(a, bundle+signatureSuffix, modbundle.Sign(key, digest), isSignature)
 }
 
 func createKey(path string) error {
@@ -118,23 +144,10 @@ func createKey(path string) error {
 		return err
 	}
 	// The public key comes first: if it exists, the private key was lost or its name is misspelled.
-	if err := writeNew(path+".pub", public, 0o644); err != nil {
+	if err := outfile.WriteNew(nil, path+".pub", bytes.NewReader(public), 0o644); err != nil {
 		return err
 	}
-	return writeNew(path, private, 0o600)
-}
-
-// writeNew creates a file. It fails if the file exists.
-func writeNew(path string, content []byte, mode os.FileMode) error {
-	f, err := fsutil.Create(path, mode)
-	if errors.Is(err, os.ErrExist) {
-		return errs.Errorf(codes.AlreadyExists, "%s already exists", path).WithHint("choose another name")
-	}
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(content)
-	return errors.Join(err, f.Close())
+	return outfile.WriteNew(nil, path, bytes.NewReader(private), 0o600)
 }
 
 // readKey reads and parses a key file.

@@ -82,7 +82,7 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 			if err := o.save.open(a); err != nil {
 				return err
 			}
-			defer o.save.report(a, o.spec.Catch)
+			defer o.save.finish(a, o.spec.Catch)
 			err := o.run(ctx, a)
 			if err != nil && ctx.Err() != nil {
 				return cli.ExitStatus(render.ExitCode(cli.ErrInterrupted))
@@ -102,7 +102,7 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 		"Catch only requests whose response body contains this `text`; without --status, any status matches")
 	f.IntVar(&o.spec.Limit, "count", 1, "Exit after catching `n` requests; 0 means no limit")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
-	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with credentials masked; overwrites the file")
+	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with the credentials that trivet recognizes masked")
 	o.filter.AddFlags(f)
 	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; " +
 		"a value such as '^a.*' is a regular expression (repeatable)"

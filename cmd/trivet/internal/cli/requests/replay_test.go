@@ -85,6 +85,7 @@ func (m *machine) save(exchanges ...exchange) string {
 			m.T.Fatalf("the file is invalid after %d requests", n)
 		}
 	}
+	file.Close()
 	return path
 }
 
@@ -524,11 +525,16 @@ func TestOtherExports(t *testing.T) {
 
 func TestSaveKeepsOtherFiles(t *testing.T) {
 	m := newMachine(t)
-	source, old := write(t, "package main"), m.save(get("/old", ""))
-	m.want(5, "catch api --save "+source, "is not a HAR file")
-	m.want(1, "catch api --save "+filepath.Join(source, "a.har"), "cannot write")
+	source, old := write(t, "package main"), m.save(get("/old", ""), get("/", ""))
+	edited := m.save(get("/old", ""))
+	check(t, os.WriteFile(edited, []byte(strings.Replace(read(t, edited), "/old", "/new", 1)), 0o600))
+	for _, path := range []string{source, edited, "testdata/chromium.har"} {
+		m.want(5, "catch api --save "+path, "replaces only its own unchanged files")
+	}
+	m.want(2, "catch api --save -", "standard output")
+	m.want(2, "catch api --save "+filepath.Join(source, "a.har"), "cannot write")
 	_, _, code := m.Run("catch", "api", "--save", old)
-	if code == 0 || !strings.Contains(read(t, old), "/old") || read(t, source) != "package main" {
+	if code == 0 || code == 5 || !strings.Contains(read(t, old), "/old") || read(t, source) != "package main" {
 		t.Errorf("a catch without a cluster exited with %d, or changed a file", code)
 	}
 }

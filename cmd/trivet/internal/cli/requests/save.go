@@ -8,7 +8,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/output/render"
+	"trivet/internal/output/outfile"
 	"trivet/local/requests/inspector"
 	"trivet/local/requests/verdict"
 )
@@ -32,11 +32,11 @@ type saver struct {
 }
 
 func (s *saver) open(a *cli.App) error {
-	switch s.path {
-	case "":
+	if s.path == "" {
 		return nil
-	case "-":
-		return render.Usagef("--save requires the name of a file").WithHint("to read the requests from standard output, use -o jsonl")
+	}
+	if err := outfile.RefuseStdout("--save", s.path); err != nil {
+		return errs.From(err).WithHint("name a file; to read the requests from standard output, use -o jsonl")
 	}
 	dir, err := a.StateDir()
 	if err == nil {
@@ -71,11 +71,12 @@ func (s *saver) note(d inspector.Detail) {
 	}
 }
 
-// report says what the file holds, however the catch has ended.
-func (s *saver) report(a *cli.App, c client.Catch) {
+// finish closes the file and says what it holds, however the catch has ended.
+func (s *saver) finish(a *cli.App, c client.Catch) {
 	if s.file == nil || s.file.Count == 0 {
 		return
 	}
+	s.file.Close()
 	path := errs.ShellQuote(s.path)
 	a.Printer().Notef("Saved %s to %s. Credentials are masked, but personal data is not.", countOf(s.file.Count, "request"), path)
 	a.Printer().Notef("%s", s.suggestCheck(c))
