@@ -3,6 +3,8 @@ package config
 import (
 	"encoding/json"
 	"errors"
+	"regexp"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -12,6 +14,24 @@ type Duration time.Duration
 
 // errDuration also rejects bare numbers, whose unit would be ambiguous.
 var errDuration = errors.New(`want a duration such as "500ms", "10s" or "2h"`)
+
+// leadingDays matches the days of "7d" or "1d12h", and what follows them.
+var leadingDays = regexp.MustCompile(`^(\d*\.?\d+)d(\d.*)?$`)
+
+// ParseDuration is like [time.ParseDuration], but also takes days of 24 hours. It parses every
+// duration that a user writes.
+func ParseDuration(text string) (time.Duration, error) {
+	text = strings.TrimSpace(text)
+	if m := leadingDays.FindStringSubmatch(text); m != nil {
+		days, _ := strconv.ParseFloat(m[1], 64) // too many become +Inf, which is refused
+		text = strconv.FormatFloat(days*24, 'f', -1, 64) + "h" + m[2]
+	}
+	d, err := time.ParseDuration(text)
+	if err != nil {
+		return 0, errDuration
+	}
+	return d, nil
+}
 
 // Duration returns d as a time.Duration.
 func (d Duration) Duration() time.Duration { return time.Duration(d) }
@@ -42,9 +62,9 @@ func (d *Duration) UnmarshalJSON(data []byte) error {
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (d *Duration) UnmarshalText(text []byte) error {
-	v, err := time.ParseDuration(strings.TrimSpace(string(text)))
+	v, err := ParseDuration(string(text))
 	if err != nil {
-		return errDuration
+		return err
 	}
 	*d = Duration(v)
 	return nil

@@ -245,3 +245,17 @@ func TestDurationString(t *testing.T) {
 		}
 	}
 }
+
+func TestParseDuration(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]time.Duration{"1d": 24 * time.Hour, "1.5d": 36 * time.Hour, "2d1h30m": 49*time.Hour + 30*time.Minute, " 5s\n": 5 * time.Second} {
+		if got, err := config.ParseDuration(text); got != want || err != nil {
+			t.Errorf("ParseDuration(%q) = %s, %v; want %s", text, got, err, want)
+		}
+	}
+	for _, text := range []string{"d", "1", "1d1", "1dd", "1d-1h", "999999d"} {
+		if got, err := config.ParseDuration(text); err == nil {
+			t.Errorf("ParseDuration(%q) = %s", text, got)
+		}
+	}
+}

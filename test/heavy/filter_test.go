@@ -43,7 +43,7 @@ func TestCookieFilter(t *testing.T) {
 	cookie := func(user string) http.Header {
 		return http.Header{"Cookie": {strings.Repeat("theme=0123456789abcdefghijklmnopq; ", 100) + "user=" + user}}
 	}
-	const filter = `cookie=user=(alice|alice-test)@example\.com`
+	const filter = `cookie=^.*user=(alice|alice-test)@example\.com`
 	alice := c.startDeveloper(t, c.web, harness.ClientContext, "alice", filter, cookie("alice@example.com")).await(t)
 	c.startPlain(t, c.other, harness.OtherClientContext, "bob").await(t)
 	sendMixed(t, alice, http1, 500, needs.Scale(4000, 30_000), cookie("someone@example.com"))

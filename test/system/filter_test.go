@@ -97,7 +97,7 @@ func checkFilterCommands(t *testing.T, c *harness.Cluster) {
 	const create, why = "intercept --name eve -p 1:" + harness.PortName + " " + harness.Workload, "status " + harness.Workload
 	for command, want := range map[string]string{
 		create + " --header x-dev=^an":  `:ann" of client`,
-		create + " --header x-dev=a(":   "at position 2",
+		create + " --header x-dev=^a(":  "at position 3",
 		create + " --key eve --replace": "needs --all",
 		"list":                          "key=bob, method=GET",
 		why + " -H baggage=trivet=bob":  "goes to intercept bob",

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/auth/roles"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -28,6 +30,9 @@ func (s *Service) ListPolicies(ctx context.Context, req *operatorv1.ListPolicies
 func (s *Service) PutPolicy(ctx context.Context, req *operatorv1.PutPolicyRequest) (*operatorv1.PutPolicyResponse, error) {
 	if req.GetPolicy().GetName() == "" {
 		return nil, errs.Errorf(codes.InvalidArgument, "policy name must not be empty")
+	}
+	if err := pattern.Normalize(req.GetPolicy(), roles.Caller(ctx).Cluster); err != nil {
+		return nil, err
 	}
 	res, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_PutPolicy{
 		PutPolicy: &commandv1.PutPolicy{Policy: fromPolicy(req.GetPolicy()), IfModifyRevision: req.IfModifyRevision},

@@ -1,11 +1,11 @@
 package settings
 
 import (
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/config"
 	"trivet/internal/errs"
 )
 
@@ -22,7 +22,7 @@ const (
 
 // ParseNodeExpiry parses the value of KeyNodeExpiry.
 func ParseNodeExpiry(value []byte) (time.Duration, error) {
-	d, err := time.ParseDuration(strings.TrimSpace(string(value)))
+	d, err := config.ParseDuration(string(value))
 	if err != nil || d < 0 {
 		return 0, errs.Errorf(codes.InvalidArgument, "%s: invalid duration %.40q", KeyNodeExpiry, value).
 			WithHint("use a value such as 30m or 48h, or 0 to keep nodes forever")
@@ -41,7 +41,7 @@ const (
 
 // ParseAccessLease parses the value of KeyAccessLease.
 func ParseAccessLease(value []byte) (time.Duration, error) {
-	d, err := time.ParseDuration(strings.TrimSpace(string(value)))
+	d, err := config.ParseDuration(string(value))
 	if err != nil || d < minAccessLease || d > maxAccessLease {
 		return 0, errs.Errorf(codes.InvalidArgument, "%s: invalid duration %.40q", KeyAccessLease, value).
 			WithHint("use a value from %s to %s", minAccessLease, maxAccessLease)

@@ -21,7 +21,7 @@ const (
 	// KeyClusterInfo describes the network to clients; see [Network].
 	KeyClusterInfo = "telepresence/cluster.yaml"
 	// KeyExcludedEnvironment lists environment variables that never leave an
-	// agent's pod, one per line.
+	// agent's pod. Commas or white space separate them.
 	KeyExcludedEnvironment = "telepresence/excluded-environment"
 )
 
@@ -40,7 +40,7 @@ func IsNetwork(key string) bool {
 // ParsePodEgress parses the value of KeyPodEgress. The result is empty after an error.
 func ParsePodEgress(text []byte) ([]netip.Prefix, error) {
 	var subnets []netip.Prefix
-	for field := range strings.FieldsSeq(strings.ReplaceAll(string(text), ",", " ")) {
+	for _, field := range splitList(text) {
 		p, err := netip.ParsePrefix(field)
 		if err != nil {
 			return nil, errs.Errorf(codes.InvalidArgument, "podEgress: invalid subnet %.100q", field).
@@ -126,6 +126,9 @@ func Check(key string, value []byte) (err error) {
 	case key == KeyChartPodEgress:
 		err = errs.Errorf(codes.InvalidArgument, "%s follows the chart's value podEgress", key).
 			WithHint("change that value, or set %s", KeyPodEgress)
+	case key == KeyExcludedEnvironment && strings.ContainsAny(string(value), `*?[$="'`):
+		err = errs.Errorf(codes.InvalidArgument, "%s takes only the names of variables", key).
+			WithHint("for a pattern, use `trivet admin policy set` with --withhold-env")
 	case key == KeyAccessLease:
 		_, err = ParseAccessLease(value)
 	case key == KeyNodeExpiry:
@@ -137,12 +140,9 @@ func Check(key string, value []byte) (err error) {
 }
 
 // Excluded parses the value of KeyExcludedEnvironment into variable names.
-func Excluded(value []byte) []string {
-	var out []string
-	for line := range strings.Lines(string(value)) {
-		if line = strings.TrimSpace(line); line != "" {
-			out = append(out, line)
-		}
-	}
-	return out
+func Excluded(value []byte) []string { return splitList(value) }
+
+// splitList returns the words that commas or white space separate.
+func splitList(text []byte) []string {
+	return strings.Fields(strings.ReplaceAll(string(text), ",", " "))
 }

@@ -42,7 +42,7 @@ func TestParseNetwork(t *testing.T) {
 
 func TestExcluded(t *testing.T) {
 	t.Parallel()
-	if got := Excluded([]byte("A\n  B \r\n\n\nC")); !slices.Equal(got, []string{"A", "B", "C"}) {
+	if got := Excluded([]byte("A\n  B \r\n\n\nC, D")); !slices.Equal(got, []string{"A", "B", "C", "D"}) {
 		t.Errorf("got %q", got)
 	}
 }

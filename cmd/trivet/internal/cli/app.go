@@ -83,7 +83,7 @@ func (e ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)
 func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	a.Args = args
 	root := NewRoot(a, commands)
-	root.SetArgs(args)
+	root.SetArgs(protectComment(args))
 	defer a.ErrLog.Flush() // also after a panic
 	err := root.ExecuteContext(ctx)
 	a.OutLog.Flush()

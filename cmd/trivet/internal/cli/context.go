@@ -15,6 +15,7 @@ import (
 	"trivet/client"
 	_ "trivet/client/kubeconfig" // lets client.LoadContext read a kubeconfig
 	"trivet/internal/auth/pki"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/dialer"
 )
 
@@ -107,8 +108,10 @@ func (a *App) loadContext() (client.Context, error) {
 	if err != nil {
 		return client.Context{}, err
 	}
-	if c.Kubernetes == nil && opts.ManagerNamespace != "" {
-		a.Warn("--manager-namespace does not apply to context " + c.Name + "; add --context kubernetes to use the kubeconfig")
+	// The command would otherwise act on another cluster than the one that the user has named.
+	if c.Kubernetes == nil && slices.Contains(a.ClusterArgs(), "--manager-namespace") {
+		return client.Context{}, render.Usagef("--manager-namespace does not apply to context %s", c.Name).
+			WithHint("add --context kubernetes to use the kubeconfig")
 	}
 	c.Namespace = cmp.Or(a.Flags.Namespace, c.Namespace, client.DefaultNamespace)
 	if len(a.Flags.Servers) > 0 {

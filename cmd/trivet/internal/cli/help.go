@@ -132,7 +132,7 @@ func formatFlags(title string, flags *pflag.FlagSet, keep func(name string) bool
 	}
 	// pflag prints this after a Boolean flag. Spaces in its place keep the columns aligned.
 	const suffix = "[=true|false]"
-	tidy := strings.NewReplacer(suffix, strings.Repeat(" ", len(suffix)), " (default [])", "")
+	tidy := strings.NewReplacer(suffix, strings.Repeat(" ", len(suffix)), " (default [])", "", " (default 0s)", "")
 	return title + "\n" + strings.TrimRight(tidy.Replace(members.FlagUsages()), "\n")
 }
 

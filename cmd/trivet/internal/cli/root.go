@@ -43,7 +43,7 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 	CompleteFlag(root, "namespace", a.completeNamespaces())
 	CompleteFlag(root, "output", CompleteValues("table", "wide", "json", "yaml", "jsonl"))
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
-		if err := a.applyEnvironment(cmd.Root().PersistentFlags()); err != nil {
+		if err := cmp.Or(refuseNamespace(cmd), a.applyEnvironment(cmd.Root().PersistentFlags())); err != nil {
 			return err
 		}
 		a.roles, a.completing = rolesFor(cmd), cmd.Name() == cobra.ShellCompRequestCmd
@@ -80,6 +80,8 @@ func enforceUsage(cmd *cobra.Command) {
 	if !cmd.Runnable() {
 		Group(cmd)
 	}
+	ApplyFlagRules(cmd.Flags())
+	ApplyFlagRules(cmd.PersistentFlags())
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
 			err := cmp.Or(check(cmd, args), cmd.ValidateRequiredFlags(), cmd.ValidateFlagGroups(), validateDurations(cmd))

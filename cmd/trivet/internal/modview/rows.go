@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -15,6 +14,7 @@ import (
 
 	"trivet/client"
 	"trivet/client/rows"
+	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/feature"
 	"trivet/internal/output/render"
@@ -95,11 +95,8 @@ func ParseConditions(namespace, workload string, filters []string) ([]rows.Condi
 
 // ParseTime parses a time in RFC 3339 format or an age such as "10m" or "2d".
 func ParseTime(text string) (time.Time, error) {
-	if age, err := time.ParseDuration(text); err == nil && age >= 0 {
+	if age, err := config.ParseDuration(text); err == nil && age >= 0 {
 		return time.Now().Add(-age), nil
-	}
-	if days, err := strconv.ParseUint(strings.TrimSuffix(text, "d"), 10, 16); err == nil && strings.HasSuffix(text, "d") {
-		return time.Now().Add(-time.Duration(days) * 24 * time.Hour), nil
 	}
 	if at, err := time.Parse(time.RFC3339Nano, text); err == nil {
 		return at, nil

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/auth/pki"
 	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
@@ -103,6 +104,9 @@ To remove the limits, pass only --namespaces '*'.`,
 		SuggestFor: []string{"restrict"},
 		Args:       cli.OneArg("an identity, such as client/alice"),
 		RunE: a.WithAPI(func(q cli.Request) error {
+			if err := pattern.Namespaces(scope.GetNamespaces()); err != nil {
+				return err
+			}
 			// The limits come first, so that a denied node never returns without them.
 			if scope.Namespaces != nil || scope.Subnets != nil {
 				if err := setIdentity(a, q, &operatorv1.SetIdentityRequest{Scope: scope}, "has new limits"); err != nil {

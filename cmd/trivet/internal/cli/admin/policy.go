@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/errs"
 	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
@@ -39,7 +41,7 @@ func verbFields(p *operatorv1.Policy) []*bool {
 
 func allowVerbs(p *operatorv1.Policy, names []string) error {
 	for _, name := range names {
-		i := slices.Index(verbs, name)
+		i := slices.Index(verbs, strings.TrimSpace(name))
 		if i < 0 {
 			return render.Usagef("unknown permission %q", name).WithHint("use one of: %s", strings.Join(verbs, ", "))
 		}
@@ -144,7 +146,7 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Create or replace a policy",
-		Example: `  trivet admin policy set readers --order 10 --identities 'spiffe://prod/client/*' --allow copy
+		Example: `  trivet admin policy set readers --order 10 --identities 'client/*' --allow copy
   trivet admin policy set payments --namespaces payments --allow steal --require-filter --max-duration 2h`,
 		Args: cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
@@ -152,20 +154,13 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 			if err := allowVerbs(p, allow); err != nil {
 				return err
 			}
-			existing, _, err := listPolicies(q)
-			if err != nil {
-				return err
-			}
-			if err := putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p}); err != nil || len(existing) > 0 {
-				return err
-			}
-			return noteFirstPolicy(a, q)
+			return setPolicy(a, q, p)
 		}),
 	}
 	flags := cmd.Flags()
 	flags.Uint32Var(&p.Order, "order", 0, "Evaluation `rank`, lowest first")
 	flags.StringSliceVar(&p.Identities, "identities", nil,
-		"SPIFFE URI `patterns` to match; * matches any text within one segment: the cluster, role or name (default: all)")
+		"Identity `patterns` to match, as ROLE/NAME, k8s:USER or a SPIFFE URI; * matches any text (default: all)")
 	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
 	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
 	flags.StringSliceVar(&allow, "allow", nil, "Allow these `permissions`: "+strings.Join(verbs, ", "))
@@ -177,18 +172,53 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	return cmd
 }
 
-// noteFirstPolicy says who is left out, because a development cluster is open until its first policy.
-func noteFirstPolicy(a *cli.App, q cli.Request) error {
-	self, err := a.Identity(q.Ctx)
-	if err != nil || self.IsKubernetes() { // whom RBAC still gives access
+// setPolicy stores p, unless a part of it could have no effect.
+func setPolicy(a *cli.App, q cli.Request, p *operatorv1.Policy) error {
+	existing, _, err := listPolicies(q)
+	if err != nil {
 		return err
 	}
-	args := []string{"--identities", "spiffe://" + self.Cluster + "/operator/*", "--allow", strings.Join(verbs, ",")}
+	self, err := a.Identity(q.Ctx)
+	if err != nil {
+		return err
+	}
+	// The servers do the same, but the result shows what is stored.
+	if err := cmp.Or(pattern.Normalize(p, self.Cluster), checkOrder(p, existing)); err != nil {
+		return err
+	}
+	if err := putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p}); err != nil {
+		return err
+	}
+	// RBAC still gives access to a Kubernetes user.
+	if len(existing) == 0 && !self.IsKubernetes() && !pattern.Covers(p, new(operatorv1.Policy)) {
+		noteFirstPolicy(a, self.Cluster)
+	}
+	return nil
+}
+
+// checkOrder refuses p if an earlier policy would always decide instead, or if p would do that to
+// another policy only because of its name.
+func checkOrder(p *operatorv1.Policy, existing []*operatorv1.Policy) error {
+	for _, other := range existing {
+		first, second := other, p
+		if p.GetOrder() == other.GetOrder() && p.GetName() < other.GetName() {
+			first, second = p, other
+		}
+		if other.GetName() != p.GetName() && other.GetOrder() <= p.GetOrder() && pattern.Covers(first, second) {
+			return render.Usagef("policy %q would have no effect: %q comes first and matches all that it does", second.GetName(), first.GetName()).
+				WithHint("set %q with a higher --order than %q, or delete one of them", first.GetName(), second.GetName())
+		}
+	}
+	return nil
+}
+
+// noteFirstPolicy says who is left out, because a development cluster is open until its first policy.
+func noteFirstPolicy(a *cli.App, cluster string) {
+	args := []string{"--identities", "spiffe://" + cluster + "/operator/*", "--allow", strings.Join(verbs, ",")}
 	out := a.Printer()
 	out.Notef("This is the first policy: users whom no policy matches, even operators, cannot intercept or observe workloads.")
 	quoted := render.Map(append(args, a.ClusterArgs()...), errs.ShellQuote)
 	out.Notef("To allow operators everything: trivet admin policy set operators %s", strings.Join(quoted, " "))
-	return nil
 }
 
 func newAllowCmd(a *cli.App) *cobra.Command {

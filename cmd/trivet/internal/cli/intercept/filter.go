@@ -1,6 +1,7 @@
 package intercept
 
 import (
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -20,7 +21,7 @@ type FilterOptions struct{ headers, routes, methods, keys []string }
 // AddFlags defines the flags.
 func (o *FilterOptions) AddFlags(f *pflag.FlagSet) {
 	f.StringArrayVarP(&o.headers, "header", "H", nil,
-		"Intercept only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)")
+		"Intercept only requests with the header `'NAME: VALUE'`; a value that starts with ^ is a regular expression (repeatable)")
 	f.StringArrayVar(&o.routes, "route", nil,
 		"Intercept requests for this `path`, such as '/api/*' or 'GET /order/{id}', "+
 			"from all callers unless you add -H or --key (repeatable)")
@@ -54,7 +55,7 @@ func (o *FilterOptions) Parse() (client.HTTPFilter, error) {
 		case filter.Headers == nil:
 			filter.Headers = map[string]string{}
 		}
-		if !looksLikeRegexp(value) {
+		if !strings.HasPrefix(value, "^") {
 			value = client.ExactValue(value)
 		}
 		filter.Headers[name] = value
@@ -135,16 +136,25 @@ func splitRoute(route string) (method, path string) {
 // placeholder matches a quoted {id}, which stands for one segment of a path.
 var placeholder = regexp.MustCompile(`\\\{\w+\\\}`)
 
+// escapes matches percent-encoded text, as copied from a URL. A filter sees the decoded path.
+var escapes = regexp.MustCompile(`(%[[:xdigit:]]{2})+`)
+
 // pathPattern converts a route to an element of [client.HTTPFilter.Paths].
 func pathPattern(path string) string {
 	if start, ok := strings.CutSuffix(path, "/…"); ok { // "trivet top" has shortened it
 		path = start + "/*"
 	}
 	quoted := regexp.QuoteMeta(path)
-	if !strings.HasPrefix(path, "/") || !placeholder.MatchString(quoted) {
+	isPlain := !placeholder.MatchString(quoted) && !escapes.MatchString(path)
+	// The filter refuses a query, and a path without its slash.
+	if !strings.HasPrefix(path, "/") || strings.Contains(path, "?") || isPlain {
 		return path
 	}
-	return ":path-regex:^" + strings.ReplaceAll(placeholder.ReplaceAllString(quoted, "[^/]+"), `\*`, ".*") + "$"
+	expr := strings.ReplaceAll(placeholder.ReplaceAllString(quoted, "[^/]+"), `\*`, ".*")
+	return ":path-regex:^" + escapes.ReplaceAllStringFunc(expr, func(escaped string) string {
+		text, _ := url.PathUnescape(escaped) // it is well formed
+		return regexp.QuoteMeta(text)
+	}) + "$"
 }
 
 // splitHeader parses NAME=VALUE or, as in curl, "NAME: VALUE".
@@ -156,9 +166,4 @@ func splitHeader(text string) (name, value string, err error) {
 		return "", "", render.Usagef("invalid --header %q: must be 'NAME: VALUE'", text).WithHint("for example -H 'x-dev: me'")
 	}
 	return name, value, nil
-}
-
-// looksLikeRegexp is false for e-mail addresses, host names and versions.
-func looksLikeRegexp(value string) bool {
-	return strings.ContainsAny(value, `^$*?()[]{}|\`) || strings.Contains(value, ".+")
 }

@@ -9,6 +9,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/internal/http/httpfilter"
 	"trivet/internal/output/render"
 )
 
@@ -23,6 +24,7 @@ func TestFilterFlags(t *testing.T) {
 		"--route /a/{id}/… --route /b/…":      "path~^/a/[^/]+/.*$ or path=/b/*",
 		"--route GET_/a --route POST_/b":      "the same methods",
 		"--route GET_/a -X POST":              "the same methods",
+		"--route /a/{id}?b=c":                 "do not see the query",
 		"--header a=1 --header A=2":           "is repeated",
 		"--key=":                              "must not be empty",
 		"--route=":                            "missing /",
@@ -39,6 +41,38 @@ func TestFilterFlags(t *testing.T) {
 		}
 		if (err == nil && spec.Filter.String() != want) || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: filter %q, %v; want %q", args, spec.Filter, err, want)
+		}
+	}
+}
+
+func TestValuesAreLiteral(t *testing.T) {
+	for _, c := range []struct{ value, route, match, other string }{
+		{value: "auth0|123", match: "auth0|123", other: "auth0|999"},
+		{value: "Mozilla/5.0 (X11; Linux)", match: "Mozilla/5.0 (X11; Linux)", other: "Mozilla/5.0 X11; Linux"},
+		{value: "*/*", match: "*/*", other: "a/b"},
+		{value: "$2a$10[", match: "$2a$10[", other: "x$2a$10["},
+		{value: "^a.*", match: "abc", other: "^a.*"},
+		{route: "/caf%C3%A9/a%20b", match: "/caf%C3%A9/a%20b", other: "/caf%C3%A9/a%2520b"},
+		{route: "/a%2A", match: "/a*", other: "/ab"},
+	} {
+		options := func(value, route string) FilterOptions {
+			if c.route != "" {
+				return FilterOptions{routes: []string{route}}
+			}
+			return FilterOptions{headers: []string{"x: " + value}}
+		}
+		o := options(c.value, c.route)
+		spec, err := o.Parse()
+		filter, parseErr := httpfilter.Parse(spec.Headers, spec.Paths)
+		if err != nil || parseErr != nil {
+			t.Fatal(c, err, parseErr)
+		}
+		for text, want := range map[string]bool{c.match: true, c.other: false} {
+			sent := options(text, text)
+			req, err := ParseRequest("", append(sent.routes, "/")[0], sent.headers)
+			if err != nil || filter.Match(req) != want {
+				t.Errorf("filter %s, request with %q: %v; want a match: %t", filter, text, err, want)
+			}
 		}
 	}
 }

@@ -186,6 +186,7 @@ func (t *target) newFlagSet() *pflag.FlagSet {
 	t.addFlags(f)
 	f.StringVar(&t.namespace, "namespace", "", "")
 	f.StringVar(&t.workload, "workload", "", "")
+	cli.ApplyFlagRules(f)
 	return f
 }
 

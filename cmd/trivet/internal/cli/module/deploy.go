@@ -33,7 +33,7 @@ reference or layout.
 
 MODULE can also be the name of a module in the cluster. The command then resumes
 a paused rollout, retries the nodes on which the module failed, or restarts a
-module that "module delete" has stopped.
+module that "module delete" has stopped, with the same parameters and nodes.
 
 First, every node loads the module without running it (the pre-flight check).
 Then the nodes are updated, in waves if you set --waves. Disconnected nodes are
@@ -84,8 +84,10 @@ func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.D
 		return nil, nil, err
 	}
 	rollingOut, failing := modview.InProgress(stored.GetRollout()), isFailing(stored)
+	stopped := !stored.GetDeployed() && stored.GetDigest() != ""
 	// With nothing to continue, the name of a built-in module means the version in this program.
-	if builtin := slices.Contains(modules.Names(), req.GetName()); stored == nil || (builtin && !rollingOut && !failing) {
+	builtin := slices.Contains(modules.Names(), req.GetName())
+	if stored == nil || (builtin && !rollingOut && !failing && !stopped) {
 		b, digest, err := push(ctx, api, loader, req.GetName())
 		if err != nil {
 			return nil, nil, err

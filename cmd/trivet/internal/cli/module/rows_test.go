@@ -4,6 +4,8 @@ package module
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -152,6 +154,26 @@ func TestOnlyAffectedAnswersWarn(t *testing.T) {
 	if strings.Count(got, "\n") != 1 || !strings.HasPrefix(got, "Warning: rows of shop/db may be missing from ") ||
 		!strings.Contains(got, "on node a, node b: ") {
 		t.Errorf("got %q, want one line about shop/db", got)
+	}
+}
+
+func TestSQLAsPeopleSaveIt(t *testing.T) {
+	t.Parallel()
+	fx := clitest.New(t, 1, NewSQLCommand)
+	rowtest.AddNode(t, fx.Manager, "a").Start("exits", "namespace:text workload:text").Add(time.Now(), "shop", "ended")
+	const query = "-- how many\r\nSELECT count(*) n FROM exits;\r\n"
+	file := filepath.Join(t.TempDir(), "count.sql")
+	if err := os.WriteFile(file, []byte("\ufeff"+query), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, arg := range []string{query, "--=====\n" + query, "@" + file} {
+		wantOutput(fx, []string{"sql", arg, "--since=1d", "--filter=workload!=a b"}, 0, "N 1")
+	}
+	var out strings.Builder
+	a := fx.NewApp(&out, &out)
+	a.In = strings.NewReader(query)
+	if code := a.Run(t.Context(), []string{"sql", "-"}, NewSQLCommand); code != 0 || strings.Join(strings.Fields(out.String()), " ") != "N 1" {
+		t.Errorf("a query on standard input: exit %d, %s", code, &out)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/rows/rowprint"
+	"trivet/internal/sys/fsutil"
 )
 
 // NewSQLCommand returns the "trivet sql" command.
@@ -24,6 +25,7 @@ func NewSQLCommand(a *cli.App) *cobra.Command {
 		Long: `Run one SELECT statement, in PostgreSQL's dialect, over the rows of all nodes.
 Each deployed module has a table. The table "requests" holds the requests of the
 workloads. The flags -n, -w, --since and --filter apply to every table.
+QUERY may be @FILE to read a file, or - to read standard input.
 
 You see the rows of the workloads for which you have the "observe" permission.
 Periods with missing rows are reported on standard error.
@@ -35,8 +37,13 @@ The query fails if a node cannot be read. It waits for slow nodes until
   trivet sql 'SELECT table_name, column_name, data_type FROM information_schema.columns'`,
 		Args: cli.OneArg("a SELECT statement"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return flags.read(a, cmd, args, func(ctx context.Context, r *rows.Reader) error {
-				result, err := query.Run(ctx, r, query.Request{SQL: args[0], Scope: flags.scope})
+			text, err := a.ReadValue("query", args[0], fsutil.MaxTextBytes)
+			if err != nil {
+				return err
+			}
+			sql := string(text)
+			return flags.read(a, cmd, []string{sql}, func(ctx context.Context, r *rows.Reader) error {
+				result, err := query.Run(ctx, r, query.Request{SQL: sql, Scope: flags.scope})
 				if err != nil {
 					return err
 				}

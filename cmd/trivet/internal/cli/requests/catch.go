@@ -105,7 +105,7 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with the credentials that trivet recognizes masked")
 	o.filter.AddFlags(f)
 	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; " +
-		"a value such as '^a.*' is a regular expression (repeatable)"
+		"a value that starts with ^ is a regular expression (repeatable)"
 	f.Lookup("route").Usage = "Catch only requests for this `path`, such as '/api/*' or 'GET /order/{id}' (repeatable)"
 	f.Lookup("method").Usage = "Catch only requests with this `method` (repeatable)"
 	f.Lookup("key").Usage = "Catch only requests that carry this `KEY`, as in the header 'trivet: KEY'; " +

@@ -149,6 +149,9 @@ func listSessions(ctx context.Context, a *cli.App) []runsession.Info {
 	if err != nil {
 		a.Warn("some sessions may be missing: " + err.Error())
 	}
+	if namespace := a.Flags.Namespace; namespace != "" {
+		sessions = slices.DeleteFunc(sessions, func(s *runsession.Session) bool { return s.Namespace != namespace })
+	}
 	return render.Map(sessions, func(s *runsession.Session) runsession.Info { return s.Info })
 }
 
@@ -188,7 +191,7 @@ func collectStatus(ctx context.Context, a *cli.App) (statusView, error) {
 		Nodes: st.GetNodes(), Workloads: st.GetWorkloads(),
 	}
 	nodes, _, nodesErr := listing.Nodes(ctx, best.API)
-	v.Intercepts, err = listIntercepts(ctx, best.API, "")
+	v.Intercepts, err = listIntercepts(ctx, best.API, a.Flags.Namespace)
 	// Without a leader, that is the error to report.
 	if err = cmp.Or(nodesErr, err); err != nil && v.Leader != "" {
 		v.Problems = append(v.Problems, doctor.Finding{
