@@ -21,8 +21,9 @@ var lineFormats = map[string]func(name, value string) (string, bool){
 var (
 	shellName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 	bareValue = regexp.MustCompile(`^[\w@%+=:,./-]*$`)
-	// dotenvEscaper leaves one line that is harmless even to a shell.
-	dotenvEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`", "\n", `\n`, "\r", `\r`)
+	// unsafeInSingleQuotes matches what some reader of dotenv changes there: python-dotenv expands ${NAME} and
+	// shortens two backslashes, a last backslash escapes the quote, and a carriage return is dropped.
+	unsafeInSingleQuotes = regexp.MustCompile(`['\r]|\$\{|\\\\|\\$`)
 )
 
 func (o *Options) format() string {
@@ -60,15 +61,18 @@ func encodeJSON(env []string) (data []byte, omitted []string) {
 	return append(data, '\n'), omitted
 }
 
-// encodeDotenv uses the simplest quoting that fits, since parsers disagree about escapes.
+// encodeDotenv uses no escapes, because readers disagree about all of them. It refuses a value that
+// Node, npm's dotenv, python-dotenv, Compose and a shell would not all read as it is.
 func encodeDotenv(name, value string) (string, bool) {
 	switch {
 	case bareValue.MatchString(value):
 		// It needs no quotes.
-	case !strings.ContainsAny(value, "'\n\r") && !strings.Contains(value, `\\`) && !strings.HasSuffix(value, `\`):
+	case !unsafeInSingleQuotes.MatchString(value):
 		value = "'" + value + "'"
+	case !strings.ContainsAny(value, "\"\\$`\r"):
+		value = `"` + value + `"`
 	default:
-		value = `"` + dotenvEscaper.Replace(value) + `"`
+		return "", false
 	}
 	return name + "=" + value, plainName.MatchString(name) && utf8.ValidString(value)
 }

@@ -57,7 +57,8 @@ func (l *Local) applyEnv(workload map[string]string) error {
 	}
 	if l.opts.envFile != "" {
 		data, omitted := encodeEnv(l.opts.format(), slices.Concat(env, fixed))
-		l.warnEnv(omitted, "not representable in format "+l.opts.format(), "a .json file holds any name, and a .sh file any value")
+		l.warnEnv(omitted, "left out of "+l.opts.envFile+", from which programs would misread them",
+			"a .json file holds any name and any text, and a .sh file any value")
 		if err := outfile.Write(nil, l.opts.envFile, bytes.NewReader(data), 0o600); err != nil {
 			return fmt.Errorf("--env-file: %w", err)
 		}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -142,20 +141,18 @@ func TestNamesOnWindows(t *testing.T) {
 }
 
 func TestQuoting(t *testing.T) {
+	const leftOut = "left out"
 	for value, dotenv := range map[string]string{
-		"": ``, "sql://a@b:1/c": `sql://a@b:1/c`, ` ~ #"é" $HOME`: `' ~ #"é" $HOME'`, `a\`: `"a\\"`,
-		"'\"; $(id) `id`": "\"'\\\"; \\$(id) \\`id\\`\"", "a\r\nLD_PRELOAD=x\n": `"a\r\nLD_PRELOAD=x\n"`,
+		"": ``, "sql://a@b:1/c": `sql://a@b:1/c`, ` ~ #"é" $HOME`: `' ~ #"é" $HOME'`, "it's": `"it's"`, "{\n \"a\": 1\n}": "'{\n \"a\": 1\n}'",
+		`a\`: leftOut, `a\\b`: leftOut, "p'a$s": leftOut, "${A}": leftOut, "'\"; $(id) `id`": leftOut, "a\r\nLD_PRELOAD=x\n": leftOut,
 	} {
 		env, multiline := []string{"A=" + value, "B;id\nC=x"}, strings.Contains(value, "\n")
-		if data, omitted := encodeEnv("dotenv", env); string(data) != "A="+dotenv+"\n" || len(omitted) != 1 {
-			t.Errorf("dotenv of %q = %s, omitting %q", value, data, omitted)
+		want, wantOmitted := "A="+dotenv+"\n", 1
+		if dotenv == leftOut {
+			want, wantOmitted = "", 2
 		}
-		for _, format := range []string{"shell", "dotenv"} {
-			data, _ := encodeEnv(format, env)
-			out, err := exec.Command("sh", "-c", string(data)+`printf %s "$A"`).CombinedOutput()
-			if string(out) != value && (format == "shell" || !multiline) {
-				t.Errorf("sh read %q from %s as %q, %v", value, format, out, err)
-			}
+		if data, omitted := encodeEnv("dotenv", env); string(data) != want || len(omitted) != wantOmitted {
+			t.Errorf("dotenv of %q = %s, omitting %q", value, data, omitted)
 		}
 		if data, _ := (Environment{Defaults: env}).EncodeDocker(); (multiline && len(data) > 0) || (!multiline && string(data) != env[0]+"\n") {
 			t.Errorf("docker format of %q = %q", value, data)

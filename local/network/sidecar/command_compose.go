@@ -139,7 +139,7 @@ func (s *service) join(info Info, env files.Environment, report func(problem, hi
 		variables := map[string]any{}
 		for _, pair := range pairs {
 			name, value, _ := strings.Cut(pair, "=")
-			variables[name] = escape(value)
+			variables[name] = quoted(escape(value))
 		}
 		return variables
 	}
@@ -147,10 +147,18 @@ func (s *service) join(info Info, env files.Environment, report func(problem, hi
 	maps.DeleteFunc(s.Environment, func(_ string, value any) bool { return value == nil }) // from the shell, which lacks them
 	hidden := slices.DeleteFunc(slices.Sorted(maps.Keys(defaults)), func(name string) bool {
 		own, set := s.Environment[name]
-		return !set || fmt.Sprint(own) == defaults[name]
+		return !set || quoted(fmt.Sprint(own)) == defaults[name]
 	})
 	report("overrides variables of the workload", "to use the workload's values, name them in --env of trivet run", hidden)
 	s.Environment = merge(defaults, s.Environment, toMap(env.Overrides))
+}
+
+// A quoted is a string that is encoded with quotes. Without them, Compose takes values such as = and << for YAML's own.
+type quoted string
+
+// MarshalYAML implements [yaml.Marshaler].
+func (q quoted) MarshalYAML() (any, error) {
+	return &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: string(q)}, nil
 }
 
 // merge returns the union of layers, in which the last value wins.

@@ -161,10 +161,13 @@ volumes: [{type: bind, source: /v/0, target: /etc/$$a}], environment: {OWN: a, S
 		t.Errorf("change = %s, want %s", got, want)
 	}
 	var reported []string
+	isQuoted := func(_, b any) bool { _, ok := b.(quoted); return ok }
+	unquote := cmp.FilterValues(func(a, b any) bool { return isQuoted(a, b) || isQuoted(b, a) },
+		cmp.Comparer(func(a, b any) bool { return fmt.Sprint(a) == fmt.Sprint(b) }))
 	got.join(Info{Name: "s", Files: []File{{Source: "/v/0", Target: "/etc/$a"}}},
 		files.Environment{Defaults: []string{"OWN=b", "SAME=$", "UNSET=${B}"}, Overrides: []string{"FORCED=b"}},
 		func(_, _ string, names []string) { reported = append(reported, names...) })
-	if diff := cmp.Diff(want, got) + cmp.Diff([]string{"hostname", "OWN"}, reported); diff != "" {
+	if diff := cmp.Diff(want, got, unquote) + cmp.Diff([]string{"hostname", "OWN"}, reported); diff != "" {
 		t.Errorf("service and warnings (-want +got):\n%s", diff)
 	}
 }
