@@ -14,5 +14,6 @@ var commands = cmdtree.Commands
 func main() {
 	sandbox.RunHelper()
 	hostsfile.RunHelper()
+	removeLeftovers()
 	os.Exit(cli.Main(commands...))
 }

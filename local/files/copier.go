@@ -55,7 +55,7 @@ type copier struct {
 func startCopier(ctx context.Context, opts Options, cfg Config) (c *copier, err error) {
 	c = &copier{opts: opts, cfg: cfg, first: make(chan *plan, 1), renew: make(chan chan *plan), warned: map[string]bool{}}
 	if opts.mount != "" {
-		c.dir, err = openCopyDir(opts.mount)
+		c.dir, err = openMarkedCopyDir(opts.mount)
 		if err != nil {
 			return nil, badMount(err)
 		}

@@ -105,26 +105,8 @@ func openCopyDir(dir string) (*copyDir, error) {
 	return d, nil
 }
 
-// RemoveAbandoned removes the temporary copies of crashed processes.
-func RemoveAbandoned() {
-	// A journal exists only after its lock was taken.
-	journals, _ := filepath.Glob(filepath.Join(os.TempDir(), tempPattern, journalFile))
-	for _, journal := range journals {
-		dir := filepath.Dir(filepath.Dir(journal))
-		if !fsutil.IsOwnDir(dir) {
-			continue // root must not act on what others have put here
-		}
-		if lock, err := fsutil.TryLock(filepath.Join(dir, lockFile)); err == nil {
-			_ = lock.Close()
-			_ = removeAll(dir) // the next call tries again
-		}
-	}
-}
-
-// openTempCopyDir returns a temporary copyDir, which Close removes with all its contents. It also
-// calls [RemoveAbandoned].
+// openTempCopyDir returns a temporary copyDir, which Close removes with all its contents.
 func openTempCopyDir() (*copyDir, error) {
-	RemoveAbandoned()
 	dir, err := os.MkdirTemp("", tempPattern)
 	if err != nil {
 		return nil, err
@@ -143,7 +125,9 @@ func (d *copyDir) Path() string { return d.root.Name() }
 // Close removes the copies and reports whether other files remain. No other method may
 // be running.
 func (d *copyDir) Close() (kept bool, err error) {
-	err = errors.Join(d.prune(func(record) bool { return true }), d.journal.Close(), d.root.Close(), d.lock.Close())
+	err = d.prune(func(record) bool { return true })
+	_ = os.Remove(markerOf(d.Path())) // a temporary one has none
+	err = errors.Join(err, d.journal.Close(), d.root.Close(), d.lock.Close())
 	if d.temporary {
 		return false, removeAll(d.Path())
 	}

@@ -2,6 +2,7 @@ package files
 
 import (
 	"cmp"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"io/fs"
@@ -202,17 +203,34 @@ func TestLocalFilesSurvive(t *testing.T) {
 	must(t, checkCopyDir(dir))
 }
 
-func TestOpenTempRemovesAbandonedDirectories(t *testing.T) {
-	t.Setenv("TMPDIR", t.TempDir())
-	live, err := openTempCopyDir()
-	must(t, err)
-	crashed, err := openTempCopyDir()
-	must(t, err, crashed.lock.Close())
-	next, err := openTempCopyDir()
-	must(t, err)
-	_, err = next.Close()
-	if left, _ := os.ReadDir(os.TempDir()); err != nil || len(left) != 1 || left[0].Name() != filepath.Base(live.Path()) {
-		t.Errorf("left %v, %v; want only %s", left, err, live.Path())
+func TestRemoveAbandoned(t *testing.T) {
+	for _, name := range []string{"TMPDIR", "TMP", "HOME", "XDG_CACHE_HOME", "LocalAppData"} {
+		t.Setenv(name, t.TempDir())
+	}
+	mounts := t.TempDir()
+	for name, open := range map[string]func() (*copyDir, error){
+		"temporary": openTempCopyDir,
+		"--mount":   func() (*copyDir, error) { return openMarkedCopyDir(filepath.Join(mounts, rand.Text())) },
+	} {
+		live, err := open()
+		must(t, err)
+		killed, err := open()
+		must(t, err)
+		for _, d := range []*copyDir{live, killed} {
+			newNode("v/token=secret").check(t, d, remoteVolume{}, "", "v/token=secret")
+		}
+		must(t, killed.journal.Close(), killed.root.Close(), killed.lock.Close())
+		RemoveAbandoned()
+		for d, want := range map[*copyDir]bool{live: true, killed: false} {
+			if _, err := os.Stat(filepath.Join(d.Path(), "v/token")); (err == nil) != want {
+				t.Errorf("%s: the token's file: %v; want it to exist: %t", name, err, want)
+			}
+		}
+		_, err = live.Close()
+		must(t, err)
+	}
+	if left, _ := os.ReadDir(filepath.Dir(markerOf(""))); len(left) > 0 {
+		t.Errorf("these markers are left: %v", left)
 	}
 }
 

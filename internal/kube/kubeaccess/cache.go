@@ -30,6 +30,11 @@ func newCache(getenv func(string) string) cache {
 	return cache{filepath.Join(dir, "trivet", "kubernetes")}
 }
 
+// RemoveExpiredLogins removes the cached logins that have expired.
+func RemoveExpiredLogins(getenv func(string) string) {
+	fsutil.RemoveOlder(newCache(getenv).dir, cacheLifetime)
+}
+
 // path returns the file for key, or "" if the cache is disabled or key is nil.
 func (c cache) path(key any) string {
 	data, err := json.Marshal(key)
@@ -54,8 +59,8 @@ func (c cache) put(key, value any) {
 	if path == "" || fsutil.MkdirPrivate(c.dir) != nil {
 		return
 	}
-	fsutil.RemoveOlder(c.dir, cacheLifetime)
-	f, err := os.CreateTemp(c.dir, ".tmp-") // mode 0600
+	fsutil.RemoveOlder(c.dir, cacheLifetime) // also for programs that use the SDK
+	f, err := os.CreateTemp(c.dir, ".tmp-")  // mode 0600
 	if err != nil {
 		return
 	}

@@ -91,12 +91,12 @@ func TestAbandonedVariablesAreRemoved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	removeAbandoned()
+	RemoveAbandoned()
 	if _, err := os.Stat(file); err != nil {
 		t.Errorf("a running session has lost its file: %v", err)
 	}
 	lock.Close()
-	removeAbandoned()
+	RemoveAbandoned()
 	if _, err := os.Stat(dir); err == nil {
 		t.Error("the directory of a killed session remains")
 	}

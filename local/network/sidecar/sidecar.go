@@ -62,8 +62,8 @@ func NewName() string { return "trivet-" + strings.ToLower(rand.Text()[:12]) }
 // dirOf returns [Info.Dir].
 func dirOf(name string) string { return filepath.Join(os.TempDir(), name) }
 
-// removeAbandoned removes the directories of killed sessions, which may hold a pod's variables.
-func removeAbandoned() {
+// RemoveAbandoned removes the directories of killed sessions, which may hold a pod's variables.
+func RemoveAbandoned() {
 	locks, _ := filepath.Glob(filepath.Join(dirOf("trivet-*"), lockFile))
 	for _, path := range locks {
 		// Other files exist only after the lock was taken.
@@ -145,7 +145,6 @@ type Sidecar struct {
 // until it returns. The caller must close the result.
 func (e *Engine) Start(ctx context.Context, cfg Config) (*Sidecar, error) {
 	cfg.Hostname = strings.TrimRight(cfg.Hostname[:min(len(cfg.Hostname), maxHostname)], ".-")
-	removeAbandoned()
 	if err := e.importImage(ctx); err != nil {
 		return nil, err
 	}

@@ -126,6 +126,11 @@ func (a archive) prune() (kept []fs.FileInfo, err error) {
 	return kept, err
 }
 
+// RemoveExpired removes the requests that are beyond the history's limits. stateDir is the CLI's state directory.
+func RemoveExpired(stateDir string) {
+	_, _ = archiveIn(stateDir).prune() // the commands that use the history report a failure
+}
+
 // newRunName returns a name that none of the files has.
 func newRunName(files []fs.FileInfo) string {
 	for {
