@@ -45,6 +45,42 @@ func hello(name string, highest *nodev1.Fence) *nodev1.NodeReport {
 	}}
 }
 
+func TestWorkloadsBeyondTheLimitCostOnlyThemselves(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, 1)
+	setLimit := func(n uint32) {
+		_, err := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleOperator, "admin")).
+			SetLimits(f.ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{WorkloadsPerNode: n}})
+		must(t, err)
+	}
+	report := func(want string, names ...string) nodesvc.NodeControl_SyncClient {
+		r := hello("full", nil)
+		r.Workloads = new(nodev1.Workloads)
+		for _, name := range names {
+			pods := []*nodev1.Pod{{Name: name, Uid: name, Ip: "10.0.1.1"}}
+			r.Workloads.Workloads = append(r.Workloads.Workloads, &nodev1.Workload{Namespace: "shop", Name: name, Kind: "Deployment", Pods: pods})
+		}
+		stream, _, err := f.sync(f.Servers[0], "full", r)
+		got := ""
+		for row := range f.Servers[0].Server.Root().WorkloadsOn("full") {
+			got += row.GetName()
+		}
+		if err != nil || got != want {
+			t.Fatalf("a report of %v stores %q, %v; want %q", names, got, err, want)
+		}
+		return stream
+	}
+	setLimit(2)
+	report("c", "c")
+	stream := report("ac", "a", "b", "c")
+	setLimit(3)
+	for err := error(nil); err == nil; { // the server makes the node report again
+		_, err = stream.Recv()
+		must(t, f.ctx.Err())
+	}
+	report("abc", "a", "b", "c")
+}
+
 func TestNodeDesiredState(t *testing.T) {
 	f := newFixture(t, 3)
 	// Open a second stream for the same node on another server.

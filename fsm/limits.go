@@ -31,6 +31,9 @@ func DefaultLimits() *commandv1.Limits {
 // in.
 func (r *Root) EffectiveLimits() *commandv1.Limits { return proto.CloneOf(r.limits) }
 
+// WorkloadLimit returns the number of workloads that one node may report.
+func (r *Root) WorkloadLimit() int { return int(r.limits.GetWorkloadsPerNode()) }
+
 func limitsOf(meta *commandv1.MetaRow) *commandv1.Limits {
 	l := DefaultLimits()
 	proto.Merge(l, meta.GetLimits()) // Merge skips zero fields

@@ -25,6 +25,7 @@ import (
 	"trivet/node/debug"
 	"trivet/node/supervisor"
 	"trivet/node/traffic/steal"
+	"trivet/node/workload"
 	"trivet/node/workload/containerd"
 )
 
@@ -132,6 +133,14 @@ func LoadConfig(path string) (*Config, error) {
 		c.Servers = control.RotateServers(c.Servers, c.Name)
 	}
 	return c, nil
+}
+
+// CheckWorkloads reads the workloads file, if c has one, and returns its problems.
+func (c *Config) CheckWorkloads() (err error) {
+	if c.WorkloadsFile != "" {
+		_, err = workload.Open(c.WorkloadsFile, c.Name, slog.New(slog.DiscardHandler))
+	}
+	return err
 }
 
 // locateContainerd completes c.Containerd. A node in a container finds the socket through its own runtime.

@@ -19,7 +19,6 @@ import (
 	"trivet/internal/sys/fsutil"
 	"trivet/internal/sys/timerslack"
 	"trivet/node/supervisor"
-	"trivet/node/workload"
 	"trivet/node/workload/containerd"
 )
 
@@ -155,8 +154,5 @@ func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 			"certificate in %s identifies %s, not node %q", cfg.Credentials, creds.ID, cfg.Name).
 			WithHint("set name to match the certificate, or set credentials to this node's credentials directory")
 	}
-	if cfg.WorkloadsFile != "" {
-		_, err = workload.Open(cfg.WorkloadsFile, cfg.Name, logger)
-	}
-	return err
+	return cfg.CheckWorkloads()
 }

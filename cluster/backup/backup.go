@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -92,7 +93,12 @@ func (s *Service) Restore(ctx context.Context, r io.Reader, o fsm.RestoreOptions
 		return nil, fmt.Errorf("receive snapshot: %w", err)
 	}
 	defer discard(f)
-	size, err := io.Copy(spareWriter{file: f, measure: health.MeasureDisk}, r)
+	// Another kind of file is refused before its upload.
+	var start bytes.Buffer
+	if err := archive.CheckStart(io.TeeReader(r, &start)); err != nil {
+		return nil, refuseArchive(err)
+	}
+	size, err := io.Copy(spareWriter{file: f, measure: health.MeasureDisk}, io.MultiReader(&start, r))
 	if err != nil {
 		return nil, fmt.Errorf("receive snapshot: %w", err)
 	}
@@ -287,16 +293,22 @@ func forward(ctx context.Context, leader peersvc.PeerClient, r io.Reader, o fsm.
 func (s *Service) openArchive(r io.Reader) (*archive.Archive, error) {
 	a, err := archive.Open(r)
 	switch {
-	case errors.Is(err, archive.ErrDamaged):
-		return nil, errs.Errorf(codes.InvalidArgument, "%w", err).WithHint("nothing was changed; use another copy of the snapshot")
 	case err != nil:
-		return nil, errs.Errorf(codes.InvalidArgument, "%w", err).
-			WithHint("nothing was changed; restore with the version that saved it, or a newer one")
+		return nil, refuseArchive(err)
 	case a.Meta.ClusterID != s.Server.Cluster:
 		return nil, errs.Errorf(codes.FailedPrecondition, "snapshot belongs to cluster %q, not %q", a.Meta.ClusterID, s.Server.Cluster).
 			WithHint("nothing was changed; restore it on servers that have credentials for its cluster")
 	}
 	return a, nil
+}
+
+// refuseArchive returns the error for an archive that does not open.
+func refuseArchive(err error) error {
+	refusal := errs.Errorf(codes.InvalidArgument, "%w", err)
+	if errors.Is(err, archive.ErrDamaged) {
+		return refusal.WithHint("nothing was changed; use another copy of the snapshot")
+	}
+	return refusal.WithHint("nothing was changed; restore with the version that saved it, or a newer one")
 }
 
 func restoreError(err error) error {

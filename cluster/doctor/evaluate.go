@@ -33,6 +33,9 @@ const maxPerClass = 50
 // state is the part of [trivet/fsm.Root] that checks read.
 type state interface {
 	WorkloadOf(*commandv1.InterceptSpec) *commandv1.WorkloadRow
+	WorkloadsOn(node string) iter.Seq[*commandv1.WorkloadRow]
+	WorkloadLimit() int
+	Policies(func(*commandv1.PolicyRow) bool)
 	Len(fsm.Table) int
 	Meta() *commandv1.MetaRow
 	Identity(uri string) (*commandv1.IdentityRow, bool)
@@ -96,6 +99,7 @@ func (f *facts) evaluate(client *Client) findings {
 	}
 	f.checkPlacement(&out)
 	f.checkModules(&out)
+	f.checkPolicies(&out)
 	f.checkAuthority(&out)
 	return out
 }

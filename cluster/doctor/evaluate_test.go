@@ -39,6 +39,8 @@ type fixture struct {
 	instance         commandv1.InstanceRow
 	rollout          commandv1.RolloutRow
 	agents           []*commandv1.SessionRow
+	policies         []*commandv1.PolicyRow
+	workloads        []*commandv1.WorkloadRow
 	down             bool
 	denied           string // SPIFFE URI
 }
@@ -69,6 +71,12 @@ func (f *fixture) Keys(yield func(*commandv1.KeyRow) bool)             { yield(&
 func (f *fixture) Intercepts(yield func(*commandv1.InterceptRow) bool) { yield(&f.intercept) }
 func (f *fixture) InstancesOf(string) iter.Seq[*commandv1.InstanceRow] { return only(&f.instance) }
 func (f *fixture) RolloutsOf(string) iter.Seq[*commandv1.RolloutRow]   { return only(&f.rollout) }
+
+func (f *fixture) Policies(yield func(*commandv1.PolicyRow) bool) { slices.Values(f.policies)(yield) }
+func (f *fixture) WorkloadsOn(string) iter.Seq[*commandv1.WorkloadRow] {
+	return slices.Values(f.workloads)
+}
+func (f *fixture) WorkloadLimit() int { return 2 }
 
 func (f *fixture) WorkloadOf(*commandv1.InterceptSpec) *commandv1.WorkloadRow {
 	return &commandv1.WorkloadRow{Pods: []*commandv1.Pod{{Name: "p", Node: "n"}}}
@@ -163,6 +171,9 @@ func TestFindings(t *testing.T) {
 		"healthy":         {func(*fixture) {}, ""},
 		"intercept new":   {func(f *fixture) { f.waitForNode(time.Second) }, ""},
 		"intercept stuck": {func(f *fixture) { f.waitForNode(time.Minute) }, "i waiting critical"},
+		"live pattern":    {func(f *fixture) { f.policies = []*commandv1.PolicyRow{{Name: "p", Namespaces: []string{"a", "b*"}}} }, ""},
+		"dead pattern":    {func(f *fixture) { f.policies = []*commandv1.PolicyRow{{Name: "p", Namespaces: []string{"a", " b"}}} }, "p patterns warning"},
+		"full node":       {func(f *fixture) { f.workloads = make([]*commandv1.WorkloadRow, 2) }, "n workloads warning"},
 		"server down":     {func(f *fixture) { f.stopServer(2) }, "s2 reachable critical, cluster tolerance warning"},
 		"server wiped":    {func(f *fixture) { f.servers[2].health.Server.Id = "new" }, "s2 membership critical, cluster tolerance warning"},
 		"server denied":   {func(f *fixture) { f.denied = "spiffe://test/server/s2" }, "s2 membership critical, cluster tolerance warning"},

@@ -125,6 +125,7 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 			"runs %s, but %s runs %s", n.row.GetVersion(), f.local.GetServer().GetName(), version)
 	}
 	checkFeatures(n)
+	f.checkWorkloadLimit(n)
 	f.checkNodeClock(n)
 	if client == nil {
 		f.checkCopies(n)
@@ -149,6 +150,19 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 		}
 	}
 	return connected
+}
+
+func (f *facts) checkWorkloadLimit(n node) {
+	count := 0
+	for row := range f.root.WorkloadsOn(n.target) {
+		if row.GetKubernetes() == nil { // the others are not reported by nodes
+			count++
+		}
+	}
+	if count >= f.root.WorkloadLimit() {
+		n.add("workloads", warning, "raise the limit with `trivet admin set limits/workloadsPerNode N`",
+			"has reached limits/workloadsPerNode, which is %d, so any further workloads are left out", f.root.WorkloadLimit())
+	}
 }
 
 // checkFeatures reports what the node's kernel or privileges rule out.

@@ -8,12 +8,16 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"trivet/cluster/auth/identity"
 	"trivet/fsm"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 const (
@@ -69,6 +73,21 @@ func (f *facts) checkTakenUp(out *findings, row *commandv1.InterceptRow) {
 				"check that the client can reach the node, and see `trivet admin actors --node "+errs.ShellQuote(pod.GetNode())+"`",
 				"has waited %s for node %s to intercept pod %s/%s", waited, pod.GetNode(), spec.GetNamespace(), pod.GetName())
 			return
+		}
+	}
+}
+
+// checkPolicies reports the patterns that match nothing, which earlier releases stored.
+func (f *facts) checkPolicies(out *findings) {
+	for row := range f.root.Policies {
+		stored := &operatorv1.Policy{
+			Identities: row.GetIdentities(), Namespaces: row.GetNamespaces(), Workloads: row.GetWorkloads(),
+			WithheldEnvironment: row.GetWithheldEnvironment(),
+		}
+		normal := proto.CloneOf(stored)
+		if pattern.Normalize(normal, f.root.Meta().GetClusterId()) != nil || !proto.Equal(normal, stored) {
+			out.about("policy", row.GetName()).add("patterns", warning,
+				"see `trivet admin policy list -o wide`, and set the policy again", "has a pattern that matches nothing")
 		}
 	}
 }

@@ -1,13 +1,11 @@
 package config
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 	"sigs.k8s.io/yaml"
@@ -46,29 +44,22 @@ func Load[T any](path string) (*T, error) {
 
 // Parse is like [Load] for a document in memory. The name appears in errors.
 func Parse[T any](name string, data []byte) (*T, error) {
-	out := newWithDefaults[T]()
-	if err := checkSingleDocument(name, data); err != nil {
-		return nil, err
-	}
-	doc, err := yaml.YAMLToJSONStrict(data)
+	root, err := ParseYAML(data)
 	if err != nil {
-		return nil, errs.Errorf(codes.InvalidArgument, "%s: %s", name, yamlCause(err)).
+		return nil, errs.Errorf(codes.InvalidArgument, "%s: %w", name, err).
 			WithHint("the file must be one YAML document; check indentation and quotes near that line")
 	}
-	if string(doc) == "null" { // empty or only comments
-		return out, nil
-	}
 	// This comes first, because a newer file's keys would be reported as mistakes.
-	var top map[string]json.RawMessage
-	_ = json.Unmarshal(doc, &top) // checkDocument reports anything but a mapping
-	if err := format.CheckText(name, string(top[versionKey]), fileVersion); err != nil {
+	var top struct {
+		Version string `yaml:"formatVersion"`
+	}
+	_ = root.Decode(&top) // decodeDocument reports the problem
+	if err := format.CheckText(name, top.Version, fileVersion); err != nil {
 		return nil, err
 	}
-	if err := checkDocument(name, doc, out); err != nil {
+	out := newWithDefaults[T]()
+	if err := decodeDocument(name, root, out); err != nil {
 		return nil, err
-	}
-	if err := json.Unmarshal(doc, out); err != nil {
-		return nil, errs.Errorf(codes.InvalidArgument, "%s: %w", name, err)
 	}
 	return out, nil
 }
@@ -98,32 +89,4 @@ func readFile(path string) ([]byte, error) {
 		return nil, errs.Errorf(codes.FailedPrecondition, "read configuration: %w", err)
 	}
 	return data, nil
-}
-
-// checkSingleDocument rejects additional documents, which the YAML library would
-// silently ignore.
-func checkSingleDocument(name string, data []byte) error {
-	content := false
-	for n, line := range strings.Split(string(data), "\n") {
-		marker := line == "---" || strings.HasPrefix(line, "--- ") || strings.HasPrefix(line, "---\r")
-		if marker && content {
-			return errs.Errorf(codes.InvalidArgument,
-				"%s: line %d: multiple YAML documents are not supported", name, n+1)
-		}
-		text := strings.TrimSpace(line)
-		// Comments and directives such as %YAML may precede the first document's marker.
-		if text != "" && !marker && text[0] != '#' && text[0] != '%' {
-			content = true
-		}
-	}
-	return nil
-}
-
-// yamlCause formats a YAML error on one line, without the library's prefixes.
-func yamlCause(err error) string {
-	text := err.Error()
-	for _, prefix := range []string{"yaml: unmarshal errors:", "yaml: "} {
-		text = strings.TrimPrefix(text, prefix)
-	}
-	return strings.Join(strings.Fields(text), " ")
 }

@@ -1,6 +1,7 @@
 package config_test
 
 import (
+	"encoding/binary"
 	"errors"
 	"io/fs"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unicode/utf16"
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
@@ -93,21 +95,25 @@ func TestParseErrors(t *testing.T) {
 			"peers: [{name: a}, {adress: b}]", `f.yaml: peers[1].adress: unknown key; did you mean "address"?`,
 			"keys allowed under peers[1]: address, name",
 		},
-		"wrong case":       {"Listen: x", `f.yaml: Listen: unknown key; did you mean "listen"?`, ""},
-		"kebab case":       {"data-dir: x", `f.yaml: data-dir: unknown key; did you mean "dataDir"?`, ""},
-		"no suggestion":    {"zzzzzz: x", `f.yaml: zzzzzz: unknown key`, ""},
-		"bare number":      {"raft: {electionTimeout: 5}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
-		"not a duration":   {"raft: {electionTimeout: soon}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
-		"number for text":  {"listen: 7400", `f.yaml: listen: want a string (add quotes), found the number 7400`, ""},
-		"YAML boolean":     {"listen: no", `f.yaml: listen: want a string (add quotes), found false`, ""},
-		"text for number":  {"raft: {multiplier: many}", `f.yaml: raft.multiplier: want an integer in range, found the string "many"`, ""},
-		"fraction":         {"raft: {multiplier: 1.5}", `f.yaml: raft.multiplier: want an integer in range, found the number 1.5`, ""},
-		"list for mapping": {"raft: [1]", `f.yaml: raft: want a mapping (key: value), found a list`, ""},
-		"mapping for list": {"peers: {a: b}", `f.yaml: peers: want a list, found a mapping`, ""},
-		"map value":        {"labels: {zone: 3}", `f.yaml: labels.zone: want a string (add quotes), found the number 3`, ""},
-		"not a mapping":    {"- a", `f.yaml: want a mapping (key: value), found a list`, ""},
-		"twice":            {"listen: a\nlisten: b", `f.yaml: line 2: key "listen" already set in map`, ""},
-		"two documents":    {"listen: a\n---\nlisten: b", `f.yaml: line 2: multiple YAML documents are not supported`, ""},
+		"wrong case":         {"Listen: x", `f.yaml: Listen: unknown key; did you mean "listen"?`, ""},
+		"kebab case":         {"data-dir: x", `f.yaml: data-dir: unknown key; did you mean "dataDir"?`, ""},
+		"no suggestion":      {"zzzzzz: x", `f.yaml: zzzzzz: unknown key`, ""},
+		"bare number":        {"raft: {electionTimeout: 5}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
+		"not a duration":     {"raft: {electionTimeout: soon}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
+		"text for number":    {"raft: {multiplier: many}", `f.yaml: raft.multiplier: want an integer in range, found the string "many"`, ""},
+		"fraction":           {"raft: {multiplier: 1.5}", `f.yaml: raft.multiplier: want an integer in range, found the number 1.5`, ""},
+		"list for mapping":   {"raft: [1]", `f.yaml: raft: want a mapping (key: value), found a list`, ""},
+		"mapping for list":   {"peers: {a: b}", `f.yaml: peers: want a list, found a mapping`, ""},
+		"map value":          {"labels: {zone: [3]}", `f.yaml: labels.zone: want a string, found a list`, ""},
+		"not a mapping":      {"- a", `f.yaml: want a mapping (key: value), found a list`, ""},
+		"twice":              {"listen: a\nlisten: b", `f.yaml: line 2: mapping key "listen" already defined at line 1`, ""},
+		"two documents":      {"listen: a\n---\nlisten: b", `f.yaml: line 2: multiple YAML documents are not supported`, ""},
+		"after the end":      {"listen: a\n...\n---\nlisten: b", `f.yaml: line 3: multiple YAML documents are not supported`, ""},
+		"after an empty one": {"---\n---\nlisten: b", `f.yaml: line 2: multiple YAML documents are not supported`, ""},
+		"own alias":          {"tags: &a [*a]", `f.yaml: line 1: the nesting exceeds the limit of 100 levels`, ""},
+		"many aliases": {
+			"listen: &a " + strings.Repeat("x", 1<<20) + "\ntags: [" + strings.Repeat("*a,", 900) + "]", `f.yaml: line 1: aliases exceed the limit of 16 MiB`, "",
+		},
 		"several problems": {
 			"lisen: x\nverbose: maybe",
 			`f.yaml: lisen: unknown key; did you mean "listen"?; verbose: want true or false, found the string "maybe"`,
@@ -257,5 +263,31 @@ func TestParseDuration(t *testing.T) {
 		if got, err := config.ParseDuration(text); err == nil {
 			t.Errorf("ParseDuration(%q) = %s", text, got)
 		}
+	}
+}
+
+func TestFilesAsPeopleSaveThem(t *testing.T) {
+	t.Parallel()
+	const doc = "listen: 7400\nverbose: yes\nlabels: {N: \"5\", ON: \"7\", NULL: off, v: 1.10, id: 007, day: 2026-01-02}\n" +
+		"peers:\n- &a {name: a, address: x}\n- {<<: *a, name: b}\n"
+	want := serverFile{
+		Listen: "7400", Verbose: true, Peers: []peer{{"a", "x"}, {"b", "x"}},
+		Labels: map[string]string{"N": "5", "ON": "7", "NULL": "off", "v": "1.10", "id": "007", "day": "2026-01-02"},
+		Raft:   raftSection{ElectionTimeout: config.Duration(500 * time.Millisecond), Multiplier: 1},
+	}
+	wide, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune("\ufeff"+doc)))
+	path := filepath.Join(t.TempDir(), "f.yaml")
+	for _, text := range []string{
+		doc, doc + "---\n", doc + "...\n", doc + "---\n# end\n---", "\ufeff# comment\n---\n" + doc, strings.ReplaceAll(doc, "\n", "\r\n"), string(wide),
+	} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := config.Load[serverFile](path); err != nil || !cmp.Equal(*got, want, cmp.AllowUnexported(want)) {
+			t.Errorf("%q gives %+v, %v", text, got, err)
+		}
+	}
+	if got, err := config.Parse[serverFile]("f.yaml", []byte("listen: a\n...\nlisten: b\n")); err == nil {
+		t.Errorf("a document after the end gives %+v", got)
 	}
 }

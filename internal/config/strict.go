@@ -1,7 +1,6 @@
 package config
 
 import (
-	"bytes"
 	"cmp"
 	"encoding"
 	"encoding/json"
@@ -12,22 +11,33 @@ import (
 	"slices"
 	"strings"
 
+	"go.yaml.in/yaml/v3"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 )
 
-// checkDocument validates a JSON document against the type of v. On its own,
-// encoding/json would ignore the case of keys and stop at the first error.
-func checkDocument(file string, doc []byte, v any) error {
+// decodeDocument stores root in v, whose type says what each scalar means. The types have JSON
+// tags, but encoding/json on its own would ignore the case of keys and stop at the first error.
+func decodeDocument(file string, root *yaml.Node, v any) error {
 	var c checker
-	c.checkValue("", doc, reflect.TypeOf(v).Elem())
-	if len(c.problems) == 0 {
-		return nil
+	value := c.checkValue("", root, reflect.TypeOf(v).Elem())
+	if len(c.problems) > 0 {
+		return errs.Errorf(codes.InvalidArgument, "%s: %s", file, strings.Join(c.problems, "; ")).WithHint("%s", c.hint)
 	}
-	return errs.Errorf(codes.InvalidArgument, "%s: %s", file, strings.Join(c.problems, "; ")).WithHint("%s", c.hint)
+	return convert(value, v)
 }
 
+// convert stores a JSON value in v.
+func convert(value, v any) error {
+	doc, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(doc, v)
+}
+
+// A checker converts nodes to JSON values, and collects the problems.
 type checker struct {
 	problems []string
 	// hint lists the keys that are valid in place of the first unknown one.
@@ -42,69 +52,60 @@ func (c *checker) errorf(path, format string, args ...any) {
 	c.problems = append(c.problems, text)
 }
 
-func (c *checker) checkValue(path string, raw json.RawMessage, t reflect.Type) {
+func (c *checker) checkValue(path string, n *yaml.Node, t reflect.Type) any {
 	for t.Kind() == reflect.Pointer && !IsUnmarshaler(t) {
 		t = t.Elem()
 	}
-	if string(raw) == "null" { // a key without a value keeps the default
-		return
-	}
-	if IsUnmarshaler(t) || t.Kind() == reflect.Interface {
-		c.checkLeaf(path, raw, t)
-		return
-	}
-	switch t.Kind() {
-	case reflect.Struct:
-		if object, ok := c.decodeObject(path, raw); ok {
-			c.checkFields(path, object, t)
+	switch {
+	case n.Tag == nullTag: // a key without a value keeps the default
+		return nil
+	case IsUnmarshaler(t):
+		return c.checkLeaf(path, n, t)
+	case t.Kind() == reflect.Struct:
+		return c.checkFields(path, c.decodeObject(path, n), t)
+	case t.Kind() == reflect.Map:
+		object, out := c.decodeObject(path, n), map[string]any{}
+		for _, key := range slices.Sorted(maps.Keys(object)) {
+			out[key] = c.checkValue(joinPath(path, key), new(object[key]), t.Elem())
 		}
-	case reflect.Map:
-		if object, ok := c.decodeObject(path, raw); ok {
-			for _, key := range slices.Sorted(maps.Keys(object)) {
-				c.checkValue(joinPath(path, key), object[key], t.Elem())
-			}
-		}
-	case reflect.Slice, reflect.Array:
-		c.checkList(path, raw, t)
-	default:
-		c.checkLeaf(path, raw, t)
+		return out
+	case t.Kind() == reflect.Slice && t.Elem().Kind() != reflect.Uint8: // []byte is a base64 string
+		return c.checkList(path, n, t.Elem())
 	}
+	return c.checkLeaf(path, n, t)
 }
 
-func (c *checker) decodeObject(path string, raw json.RawMessage) (map[string]json.RawMessage, bool) {
-	var object map[string]json.RawMessage
-	if err := json.Unmarshal(raw, &object); err != nil {
-		c.errorf(path, "want a mapping (key: value), found %s", describeValue(raw))
-		return nil, false
+func (c *checker) decodeObject(path string, n *yaml.Node) (object map[string]yaml.Node) {
+	if n.Kind != yaml.MappingNode {
+		c.errorf(path, "want a mapping (key: value), found %s", describeValue(n))
+	} else if err := n.Decode(&object); err != nil {
+		c.errorf(path, "%s", yamlCause(err))
 	}
-	return object, true
+	return object
 }
 
-func (c *checker) checkList(path string, raw json.RawMessage, t reflect.Type) {
-	if t.Elem().Kind() == reflect.Uint8 { // []byte is a base64 string
-		c.checkLeaf(path, raw, t)
-		return
+func (c *checker) checkList(path string, n *yaml.Node, elem reflect.Type) []any {
+	if n.Kind != yaml.SequenceNode {
+		c.errorf(path, "want a list, found %s", describeValue(n))
+		return nil
 	}
-	var list []json.RawMessage
-	if err := json.Unmarshal(raw, &list); err != nil {
-		c.errorf(path, "want a list, found %s", describeValue(raw))
-		return
+	out := make([]any, len(n.Content))
+	for i, item := range n.Content {
+		out[i] = c.checkValue(fmt.Sprintf("%s[%d]", path, i), item, elem)
 	}
-	for i, item := range list {
-		c.checkValue(fmt.Sprintf("%s[%d]", path, i), item, t.Elem())
-	}
+	return out
 }
 
-func (c *checker) checkFields(path string, object map[string]json.RawMessage, t reflect.Type) {
+func (c *checker) checkFields(path string, object map[string]yaml.Node, t reflect.Type) map[string]any {
 	if path == "" {
 		delete(object, versionKey)
 	}
-	known := Fields(t)
+	known, out := Fields(t), map[string]any{}
 	names := slices.Sorted(maps.Keys(known))
 	for _, key := range slices.Sorted(maps.Keys(object)) {
 		field, ok := known[key]
 		if ok {
-			c.checkValue(joinPath(path, key), object[key], field.Type)
+			out[key] = c.checkValue(joinPath(path, key), new(object[key]), field.Type)
 			continue
 		}
 		text := joinPath(path, key) + ": unknown key"
@@ -120,15 +121,28 @@ func (c *checker) checkFields(path string, object map[string]json.RawMessage, t 
 			c.hint = fmt.Sprintf("keys allowed %s: %s", where, strings.Join(names, ", "))
 		}
 	}
+	return out
 }
 
-func (c *checker) checkLeaf(path string, raw json.RawMessage, t reflect.Type) {
-	err := json.Unmarshal(raw, reflect.New(t).Interface())
-	if _, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		c.errorf(path, "want %s, found %s", describeType(t), describeValue(raw))
+func (c *checker) checkLeaf(path string, n *yaml.Node, t reflect.Type) (value any) {
+	var on bool
+	switch {
+	case t.Kind() == reflect.Bool && n.Decode(&on) == nil: // also yes and off
+		value = on
+	case n.Kind == yaml.ScalarNode && (t.Kind() == reflect.String || IsUnmarshaler(t)):
+		value = n.Value // as written, even if it looks like a number
+	case n.Kind == yaml.SequenceNode && IsUnmarshaler(t):
+		value = c.checkList(path, n, reflect.TypeFor[string]())
+	default:
+		_ = n.Decode(&value) // what is left of it has the wrong type
+	}
+	err := convert(value, reflect.New(t).Interface())
+	if _, ok := errors.AsType[*json.UnmarshalTypeError](err); ok || value == nil {
+		c.errorf(path, "want %s, found %s", describeType(t), describeValue(n))
 	} else if err != nil {
 		c.errorf(path, "%s", err)
 	}
+	return value
 }
 
 var (
@@ -157,7 +171,7 @@ func Fields(t reflect.Type) map[string]reflect.StructField {
 func describeType(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.String:
-		return "a string (add quotes)"
+		return "a string"
 	case reflect.Bool:
 		return "true or false"
 	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
@@ -170,19 +184,18 @@ func describeType(t reflect.Type) string {
 	return "a value of type " + t.String()
 }
 
-func describeValue(raw json.RawMessage) string {
-	raw = bytes.TrimSpace(raw)
-	switch raw[0] {
-	case '{':
+func describeValue(n *yaml.Node) string {
+	switch {
+	case n.Kind == yaml.MappingNode:
 		return "a mapping"
-	case '[':
+	case n.Kind == yaml.SequenceNode:
 		return "a list"
-	case '"':
-		return "the string " + string(raw)
-	case 't', 'f':
-		return string(raw)
+	case n.Tag == "!!int" || n.Tag == "!!float":
+		return "the number " + n.Value
+	case n.Tag == stringTag:
+		return fmt.Sprintf("the string %.100q", n.Value)
 	}
-	return "the number " + string(raw)
+	return n.Value
 }
 
 func joinPath(path, key string) string {

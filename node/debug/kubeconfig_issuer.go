@@ -15,7 +15,6 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -26,6 +25,7 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
 )
 
 // KubeconfigSettings configures GetDebugKubeconfig, which is unavailable without a
@@ -123,7 +123,7 @@ func isPrivileged(name string) bool {
 }
 
 func (i *KubeconfigIssuer) issue(user string, groups []string) (IssuedKubeconfig, error) {
-	serverCA, err := os.ReadFile(i.cfg.ServerCA)
+	serverCA, err := fsutil.ReadText(i.cfg.ServerCA, fsutil.MaxTextBytes)
 	if err != nil {
 		return IssuedKubeconfig{}, err
 	}

@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/tick"
 )
 
@@ -136,12 +137,7 @@ func (f *File) update(ctx context.Context, force bool) {
 }
 
 func (f *File) read() (*Set, error) {
-	st, err := os.Stat(f.path)
-	if err == nil && st.Size() > maxFileBytes {
-		return nil, errs.Errorf(codes.InvalidArgument,
-			"workload file %s exceeds %d MiB", f.path, maxFileBytes>>20)
-	}
-	data, err := os.ReadFile(f.path)
+	data, err := fsutil.ReadText(f.path, maxFileBytes)
 	if err != nil {
 		return nil, fileError(f.path, err)
 	}

@@ -148,7 +148,7 @@ func TestParseErrors(t *testing.T) {
 			"workloads: [{namespace: A, name: w_, kind: 1x, pods: [{name: -p, uid: a/b, ip: 10.0.0.1, netns: /x, containers: [{name: C}]}]}]",
 			`workloads[0].namespace: "A" is not a valid name (lowercase letters`,
 		},
-		"address":                    {pod("ip: 10.0.0"), `key "ip" already set`},
+		"address":                    {pod("ip: 10.0.0"), `key "ip" already defined`},
 		"bad address":                {strings.Replace(pod("uid: u"), "10.0.0.1", "10.0.0", 1), `ip: "10.0.0" is not an IP address`},
 		"netns and pid":              {pod("pid: 3"), "workloads[0].pods[0]: netns and pid are mutually exclusive"},
 		"netns, pid and hostNetwork": {pod("pid: 3, hostNetwork: true"), "netns and pid and hostNetwork are mutually exclusive"},

@@ -101,6 +101,7 @@ func TestChartValues(t *testing.T) {
 		{set: "tricorder.enabled=true,tricorder.namespaces={*}", want: `namespaces: ["*"]`},
 		{set: "tricorder.postgres.secret=db", wantErr: "requires tricorder.enabled"},
 		{set: "metropolis.enabled=true", want: "listen: 127.0.0.1:7837"},
+		{set: "networkPolicy.clients[0].ipBlock.cidr=10.8.0.0/16", wantErr: "requires networkPolicy.enabled"},
 		{set: "metropolis.enabled=true,debug.enabled=false", wantErr: "requires debug.enabled"},
 		{set: "modules.postgres.secret=db,modules.postgres.key=uri", want: "urlFile: /etc/trivet-postgres/uri"},
 		{set: "modules.postgres.caSecret=ca", wantErr: "requires modules.postgres.secret"},

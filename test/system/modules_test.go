@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -74,9 +75,21 @@ func TestModulesRunOnNodes(t *testing.T) {
 		}
 		return nil
 	})
+	t.Run("restart", func(t *testing.T) { testRestartKeepsParameters(t, c) })
 	t.Run("tables", func(t *testing.T) { testTables(t, c) })
 	t.Run("aggregates", func(t *testing.T) { testAggregates(t, c) })
 	c.WantSameState(t)
+}
+
+func testRestartKeepsParameters(t *testing.T, c *harness.Cluster) {
+	deploy := func(flags ...string) string {
+		defer c.MustRun(t, "module", "delete", "exec-snoop")
+		c.MustRun(t, append([]string{"module", "deploy", "exec-snoop"}, flags...)...)
+		return regexp.MustCompile(`"digest": *"[^"]+"`).FindString(c.MustRun(t, "module", "list", "-o", "json").Out)
+	}
+	if plain, set, again := deploy(), deploy("--param", "max_arguments=0"), deploy(); plain == set || again != set {
+		t.Errorf("the module has %s, with a parameter %s, and after a restart %s", plain, set, again)
+	}
 }
 
 // testTables deploys a module that has a table of events, a polled one, and none of its own name.

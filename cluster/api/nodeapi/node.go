@@ -83,6 +83,8 @@ type Service struct {
 	cfg Config
 	// heldBack is the set of the identities of the nodes whose report waits for the servers' upgrade.
 	heldBack sync.Map
+	// cutOff is likewise the set of those that have reported more workloads than the limit.
+	cutOff sync.Map
 }
 
 // New returns a Service.
@@ -233,7 +235,7 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 		return nil
 	}
 	caller := roles.Caller(ctx)
-	workloads := r.GetWorkloads().GetWorkloads()
+	workloads := s.applyLimit(caller, r.GetWorkloads().GetWorkloads())
 	pods := 0
 	for _, w := range workloads {
 		pods += len(w.GetPods())

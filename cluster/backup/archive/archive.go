@@ -180,17 +180,30 @@ func decompress(r io.Reader) (io.Reader, error) {
 	return plain, nil
 }
 
+// CheckStart reads only the start of r, and fails unless it is that of an archive which this build can open.
+func CheckStart(r io.Reader) error {
+	r, err := decompress(r)
+	if err == nil {
+		_, _, err = readMeta(&tarReader{r: r})
+	}
+	return err
+}
+
+func readMeta(in *tarReader) (m Meta, raw []byte, err error) {
+	raw, err = in.file(metaName, maxMeta)
+	if err != nil {
+		return m, nil, err
+	}
+	if err := json.Unmarshal(raw, &m); err != nil {
+		return m, nil, fmt.Errorf("%w: decode %s: %w", ErrDamaged, metaName, err)
+	}
+	return m, raw, format.Check("the snapshot of trivet "+m.Version, m.Format, formatVersion)
+}
+
 func extractTar(r io.Reader, visit func(b Bundle, content []byte) error) (*Archive, error) {
 	in := &tarReader{r: r}
-	rawMeta, err := in.file(metaName, maxMeta)
+	m, rawMeta, err := readMeta(in)
 	if err != nil {
-		return nil, err
-	}
-	var m Meta
-	if err := json.Unmarshal(rawMeta, &m); err != nil {
-		return nil, fmt.Errorf("%w: decode %s: %w", ErrDamaged, metaName, err)
-	}
-	if err := format.Check("the snapshot of trivet "+m.Version, m.Format, formatVersion); err != nil {
 		return nil, err
 	}
 	size, err := in.begin(stateName, maxState)

@@ -61,6 +61,9 @@ func rewrite(patterns []string, normalize func(string) (string, error)) (err err
 	return nil
 }
 
+// HasKind reports whether ref starts with one of the usual kinds of workload, as deploy/api does.
+func HasKind(ref string) bool { return controllerKind.MatchString(ref) }
+
 func workload(text string) (string, error) {
 	name := controllerKind.ReplaceAllString(text, "")
 	if strings.Contains(name, "/") {

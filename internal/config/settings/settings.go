@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"sigs.k8s.io/yaml"
 
+	"trivet/internal/config"
 	"trivet/internal/errs"
 )
 
@@ -118,6 +119,12 @@ func (n Network) Domain() string {
 
 // Check validates the value for key. Unknown keys accept any value.
 func Check(key string, value []byte) (err error) {
+	// What is already stored is read without this check, so that it keeps its meaning.
+	if key == KeyClusterInfo || key == KeyClientConfig || IsLogLevel(key) {
+		if _, err := config.ParseYAML(value); err != nil {
+			return errs.Errorf(codes.InvalidArgument, "%s: %w", key, err).WithHint("the value must be one YAML document")
+		}
+	}
 	switch {
 	case key == KeyClusterInfo:
 		_, err = ParseNetwork(value)

@@ -14,6 +14,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
+
+	"trivet/internal/config"
 )
 
 // Params returns the variables that [SetParam] accepts: globals declared const volatile,
@@ -152,7 +154,7 @@ func parseScalar(t btf.Type, bits int, text string) (uint64, error) {
 		if t.Encoding != btf.Bool {
 			return parseInteger(text, bits, t.Encoding == btf.Signed)
 		}
-		b, err := strconv.ParseBool(text)
+		b, err := config.ParseBool(text)
 		if err != nil {
 			return 0, errors.New("want true or false")
 		}

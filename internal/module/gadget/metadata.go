@@ -5,7 +5,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"sigs.k8s.io/yaml"
+	"trivet/internal/config"
+	"trivet/internal/sys/fsutil"
 )
 
 // MetadataFile is the name of the file that describes a gadget.
@@ -25,61 +26,61 @@ func FindFiles(path string) (f Files) {
 		path = filepath.Dir(path)
 	}
 	// Both files are optional.
-	f.Metadata, _ = os.ReadFile(filepath.Join(path, MetadataFile))
-	build, _ := os.ReadFile(filepath.Join(path, "build.yaml"))
+	f.Metadata, _ = fsutil.ReadText(filepath.Join(path, MetadataFile), fsutil.MaxTextBytes)
+	build, _ := fsutil.ReadText(filepath.Join(path, "build.yaml"), fsutil.MaxTextBytes)
 	var settings struct {
-		WASM string `json:"wasm"`
+		WASM string `yaml:"wasm"`
 	}
-	f.HasGuest = yaml.Unmarshal(build, &settings) == nil && settings.WASM != ""
+	f.HasGuest = config.UnmarshalYAML(build, &settings) == nil && settings.WASM != ""
 	return f
 }
 
 // Metadata holds the parts of [MetadataFile] that trivet uses.
 type Metadata struct {
-	Name        string                `json:"name"`
-	Description string                `json:"description"`
-	Sources     map[string]SourceInfo `json:"datasources"`
+	Name        string                `yaml:"name"`
+	Description string                `yaml:"description"`
+	Sources     map[string]SourceInfo `yaml:"datasources"`
 	Params      struct {
 		// EBPF holds the parameters of the object by the names of their variables.
-		EBPF map[string]Param `json:"ebpf"`
+		EBPF map[string]Param `yaml:"ebpf"`
 		// WASM holds the parameters of the guest.
-		WASM map[string]Param `json:"wasm"`
-	} `json:"params"`
+		WASM map[string]Param `yaml:"wasm"`
+	} `yaml:"params"`
 }
 
 // SourceInfo describes a [Source], or one that the guest creates.
 type SourceInfo struct {
 	Annotations struct {
 		// Rest names the bytes that follow an event, and RestLength the field with their number.
-		Rest       string `json:"ebpf.rest.name"`
-		RestLength string `json:"ebpf.rest.len"`
+		Rest       string `yaml:"ebpf.rest.name"`
+		RestLength string `yaml:"ebpf.rest.len"`
 		// StackFields lists the stacks of a source that is a profile, separated by commas.
-		StackFields string `json:"profiles.stack-fields"`
-	} `json:"annotations"`
+		StackFields string `yaml:"profiles.stack-fields"`
+	} `yaml:"annotations"`
 	// Fields holds the fields by their paths, such as "proc.pid".
-	Fields map[string]Field `json:"fields"`
+	Fields map[string]Field `yaml:"fields"`
 }
 
 // A Field describes a field of a source.
 type Field struct {
 	Annotations struct {
-		Description string `json:"description"`
-		Unit        string `json:"metrics.unit"`
-	} `json:"annotations"`
+		Description string `yaml:"description"`
+		Unit        string `yaml:"metrics.unit"`
+	} `yaml:"annotations"`
 }
 
 // A Param describes a parameter.
 type Param struct {
 	// Key is the name that users know.
-	Key string `json:"key"`
+	Key string `yaml:"key"`
 	// Default replaces the initial value of the variable, unless it is empty.
-	Default     string `json:"defaultValue"`
-	Description string `json:"description"`
+	Default     string `yaml:"defaultValue"`
+	Description string `yaml:"description"`
 }
 
 // ParseMetadata decodes [MetadataFile], which may be empty. It ignores unknown keys.
 func ParseMetadata(text []byte) (m Metadata, err error) {
-	if err := yaml.Unmarshal(text, &m); err != nil {
+	if err := config.UnmarshalYAML(text, &m); err != nil {
 		return m, fmt.Errorf("%s: %w", MetadataFile, err)
 	}
 	return m, nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -16,7 +15,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
-	"trivet/internal/sys/fsutil"
 )
 
 // Source files in a module directory.
@@ -111,19 +109,14 @@ func (b *builder) hasFile(name string) bool {
 
 // readOptional returns the content of a source file, or nil if it does not exist.
 func (b *builder) readOptional(name string) ([]byte, error) {
-	f, err := b.files().Open(name)
+	content, err := modbundle.ReadSource(b.files(), name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", b.dir, err)
+		return nil, fmt.Errorf("%s: %w", b.dir, err)
 	}
-	defer f.Close()
-	text, err := io.ReadAll(fsutil.NewTextReader(f, modbundle.MaxSize))
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", filepath.Join(b.dir, name), err)
-	}
-	return text, nil
+	return content, nil
 }
 
 // findSource returns the directory's eBPF source, or "" if it has none.

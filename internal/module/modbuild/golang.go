@@ -8,7 +8,6 @@ import (
 	"go/build"
 	"go/parser"
 	"go/token"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -137,7 +136,7 @@ func (b *builder) parseGo() (*goPackage, error) {
 		if name == goSyntax.file || strings.HasSuffix(name, "_test.go") || (err == nil && !matches) {
 			continue
 		}
-		text, err := fs.ReadFile(b.files(), name)
+		text, err := modbundle.ReadSource(b.files(), name)
 		if err := cmp.Or(checkSourceName(name), err); err != nil {
 			return nil, err
 		}

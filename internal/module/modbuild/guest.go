@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,7 +56,7 @@ func (b *builder) compileGuest(ctx context.Context, objects map[string][]byte) (
 	case len(sources) == 1:
 		return b.compileSource(ctx, sources[0], objects)
 	case b.hasFile(modbundle.WasmFile):
-		return readGuest(fs.ReadFile(b.files(), modbundle.WasmFile))
+		return readGuest(b.readOptional(modbundle.WasmFile))
 	case b.hasFile(goSyntax.file) || b.hasFile(rustSyntax.file):
 		// Without its guest, the module would yield other rows than its author means.
 		return guest{}, errs.Errorf(codes.InvalidArgument, "%s has generated code, but no %s or %s", b.dir, goGuest, rustGuest).
@@ -84,7 +83,7 @@ func (b *builder) compileSource(ctx context.Context, source string, objects map[
 		return guest{}, errs.Errorf(codes.InvalidArgument, "%s is missing or older than %s", path, source).
 			WithHint("compile the guest first; trivet compiles only C, Go and Rust")
 	}
-	return readGuest(fs.ReadFile(b.files(), modbundle.WasmFile))
+	return readGuest(b.readOptional(modbundle.WasmFile))
 }
 
 func (b *builder) compileC(ctx context.Context) (guest, error) {

@@ -6,7 +6,6 @@ import (
 	"path"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -92,7 +91,7 @@ const TLSParam = "tls"
 // IgnoresTLS reports whether m records requests without reading the requests inside TLS. Its
 // uprobes must then not be attached.
 func (m *Manifest) IgnoresTLS() bool {
-	on, _ := strconv.ParseBool(string(m.Params[TLSParam])) // a missing parameter is off
+	on, _ := config.ParseBool(string(m.Params[TLSParam])) // a missing parameter is off
 	return m.Decoder == RequestsDecoder && !on
 }
 

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
+	"trivet/internal/config"
 	"trivet/rowset"
 )
 
@@ -109,13 +109,13 @@ func (t Type) parseWord(text string, bits int) (word uint64, want string, err er
 		}
 		return math.Float64bits(f), "a number", err
 	case rowset.Bool:
-		on, err := strconv.ParseBool(text)
+		on, err := config.ParseBool(text)
 		if on {
 			word = 1
 		}
 		return word, "true or false", err
 	case rowset.Duration:
-		d, err := time.ParseDuration(text)
+		d, err := config.ParseDuration(text)
 		if d < 0 {
 			err = strconv.ErrRange
 		}

@@ -19,7 +19,7 @@ func TestEncodeGuestParams(t *testing.T) {
 		{"u16[1]", "1,2", "at most 1 elements"},
 		{"f32", "1.5", "0000c03f"},
 		{"bool", "true", "01"},
-		{"bool", "yes", "true or false"},
+		{"bool", "maybe", "true or false"},
 		{"duration", "-1s", "such as 250ms"},
 		{"ip", "10.0.0.1", "ffff0a000001"},
 		{"text[3]", "ab", "616200"},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"path"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
 	"trivet/proto/tricorder/module"
 	"trivet/proto/tricorder/moduletype"
 )
@@ -108,7 +110,7 @@ func readTricorder(dir fs.FS, name string) ([]byte, error) {
 	invalid := func(err error, hint string) ([]byte, error) {
 		return nil, errs.Errorf(codes.InvalidArgument, "read Tricorder module %s: %w", name, err).WithHint("%s", hint)
 	}
-	raw, err := fs.ReadFile(dir, name)
+	raw, err := ReadSource(dir, name)
 	if err != nil {
 		return nil, err
 	}
@@ -160,8 +162,22 @@ func readSingleMatch(dir fs.FS, patterns ...string) ([]byte, error) {
 			return nil, fmt.Errorf("found both %s and %s, want only one", path.Base(names[0]), path.Base(names[1]))
 		}
 		if len(names) == 1 {
-			return fs.ReadFile(dir, names[0])
+			return ReadSource(dir, names[0])
 		}
 	}
 	return nil, fmt.Errorf("no inline code and no file matching %s", strings.Join(patterns, " or "))
+}
+
+// ReadSource reads a file of a module, of at most [MaxSize]. It may be text, an object or a WebAssembly program.
+func ReadSource(dir fs.FS, name string) ([]byte, error) {
+	f, err := dir.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data, err := io.ReadAll(fsutil.NewTextReader(f, MaxSize))
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	return data, nil
 }

@@ -97,7 +97,7 @@ func TestFromTricorderErrors(t *testing.T) {
 		{"invalid name", "invalid module name", func(f fstest.MapFS) {
 			f[TricorderSource].Data = []byte(strings.Replace(tricorderJSON, "count_packets", "../x", 1))
 		}},
-		{"binary source", "UTF-8", func(f fstest.MapFS) { f["packets.bcc"].Data = []byte("\xff\xfe") }},
+		{"binary source", "UTF-8", func(f fstest.MapFS) { f["packets.bcc"].Data = []byte("\xff\xff") }},
 	} {
 		files := tricorderFiles()
 		c.change(files)

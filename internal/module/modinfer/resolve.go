@@ -161,7 +161,7 @@ func (r *resolver) complete() error {
 // Such a file has a mapping under metrics or tracing, where a manifest has a list or nothing.
 func RefuseExporterConfig(text []byte) error {
 	var keys struct{ Metrics, Tracing yaml.Node }
-	_ = yaml.Unmarshal(text, &keys) // the caller reports a file that is not YAML
+	_ = config.UnmarshalYAML(text, &keys) // the caller reports a file that is not YAML
 	if keys.Metrics.Kind != yaml.MappingNode && keys.Tracing.Kind != yaml.MappingNode {
 		return nil
 	}

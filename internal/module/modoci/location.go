@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 	"google.golang.org/grpc/codes"
@@ -151,9 +152,41 @@ func openRepository(ctx context.Context, reference string) (*remote.Repository, 
 	if err != nil {
 		return nil, "", fmt.Errorf("read Docker's credentials: %w", err)
 	}
-	repo.Client = &auth.Client{Client: retry.DefaultClient, Cache: auth.NewCache(), Credential: credentials.Credential(store)}
+	repo.Client = newClient(store)
 	repo.PlainHTTP = isPlainLoopback(ctx, repo.Reference.Host())
 	return repo, repo.Reference.ReferenceOrDefault(), nil
+}
+
+// A client does without credentials if Docker's helper fails, as Docker does, because a public module needs none.
+type client struct {
+	auth.Client
+	helperErr atomic.Pointer[error]
+}
+
+func newClient(store credentials.Store) *client {
+	c := &client{Client: auth.Client{Client: retry.DefaultClient, Cache: auth.NewCache()}}
+	c.Credential = func(ctx context.Context, host string) (auth.Credential, error) {
+		credential, err := credentials.Credential(store)(ctx, host)
+		if err != nil {
+			c.helperErr.Store(&err)
+		}
+		return credential, nil
+	}
+	return c
+}
+
+// Do reports the helper's failure if the registry does need credentials.
+func (c *client) Do(req *http.Request) (*http.Response, error) {
+	resp, err := c.Client.Do(req)
+	helperErr := c.helperErr.Load()
+	if helperErr == nil || (err == nil && resp.StatusCode != http.StatusUnauthorized) {
+		return resp, err
+	}
+	if err == nil {
+		resp.Body.Close()
+		err = errors.New(resp.Status)
+	}
+	return nil, fmt.Errorf("%w, and Docker's credential helper failed: %w", err, *helperErr)
 }
 
 // isPlainLoopback reports whether host is on this machine and does not speak TLS. Like

@@ -251,3 +251,30 @@ func TestDirectoryDoesNotHideRegistry(t *testing.T) {
 		t.Errorf("Pull() = %v, want a hint at the directory", err)
 	}
 }
+
+func TestPublicModuleNeedsNoCredentialHelper(t *testing.T) {
+	private := startRegistry(t)
+	_, err := Push(t.Context(), private.repository, []byte("bundle"), nil)
+	must(t, err)
+	// Like the large registries, this one gives a token to anyone.
+	public := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		switch {
+		case req.URL.Path == "/token":
+			fmt.Fprint(w, `{"token": "anyone"}`)
+		case req.Header.Get("Authorization") == "":
+			w.Header().Set("WWW-Authenticate", `Bearer realm="http://`+req.Host+`/token"`)
+			w.WriteHeader(http.StatusUnauthorized)
+		default:
+			req.SetBasicAuth(user, password)
+			private.ServeHTTP(w, req)
+		}
+	}))
+	defer public.Close()
+	must(t, os.WriteFile(filepath.Join(os.Getenv("DOCKER_CONFIG"), "config.json"), []byte(`{"credsStore": "absent"}`), 0o600))
+	if a, err := Pull(t.Context(), public.Listener.Addr().String()+"/team/trace_thing"); err != nil || string(a.Bundle) != "bundle" {
+		t.Errorf("a public module gives %+v, %v", a, err)
+	}
+	if _, err := Pull(t.Context(), private.repository); err == nil || !strings.Contains(err.Error(), "docker-credential-absent") {
+		t.Errorf("a private module gives %v, want the helper's name", err)
+	}
+}

@@ -3,17 +3,21 @@
 package pgdb
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
+	"net"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"trivet/internal/sys/fsutil"
 )
 
 const (
@@ -66,7 +70,7 @@ func (s Settings) load() (*pgconn.Config, error) {
 	if strings.Contains(s.URLFile, "://") {
 		return nil, errors.New("want the path of a file that contains the connection URL, not the URL")
 	}
-	data, err := os.ReadFile(s.URLFile)
+	data, err := fsutil.ReadText(s.URLFile, fsutil.MaxTextBytes)
 	if err != nil {
 		return nil, fmt.Errorf("read connection URL: %w", err)
 	}
@@ -80,6 +84,9 @@ func (s Settings) load() (*pgconn.Config, error) {
 		return nil, fmt.Errorf("%s does not contain a valid connection URL; "+
 			"want postgres://USER:PASSWORD@HOST/DATABASE, with special characters percent-encoded", s.URLFile)
 	}
+	if err := applyClientOptions(cfg); err != nil {
+		return nil, fmt.Errorf("connection URL in %s: %w", s.URLFile, err)
+	}
 	cfg.RuntimeParams["client_encoding"], cfg.RuntimeParams["application_name"] = "UTF8", "trivet"
 	if cfg.ConnectTimeout == 0 {
 		cfg.ConnectTimeout = connectTimeout
@@ -90,9 +97,35 @@ func (s Settings) load() (*pgconn.Config, error) {
 	return cfg, requireTLS(cfg, s.CAFile)
 }
 
+// applyClientOptions takes libpq's own options out of cfg. pgx would send them to the server, which refuses them.
+func applyClientOptions(cfg *pgconn.Config) (err error) {
+	take := func(key, fallback string) int {
+		n, parseErr := strconv.Atoi(cmp.Or(cfg.RuntimeParams[key], fallback))
+		if parseErr != nil {
+			err = fmt.Errorf("%s must be a number", key)
+		}
+		delete(cfg.RuntimeParams, key)
+		return n
+	}
+	dialer := &net.Dialer{KeepAlive: -1, KeepAliveConfig: net.KeepAliveConfig{
+		Enable:   take("keepalives", "1") != 0,
+		Idle:     time.Duration(take("keepalives_idle", "0")) * time.Second,
+		Interval: time.Duration(take("keepalives_interval", "0")) * time.Second,
+		Count:    take("keepalives_count", "0"),
+	}}
+	cfg.DialFunc = dialer.DialContext
+	// libpq also does without these where it cannot use them.
+	delete(cfg.RuntimeParams, "fallback_application_name")
+	delete(cfg.RuntimeParams, "sslcompression")
+	if cfg.RuntimeParams["gssencmode"] != "require" {
+		delete(cfg.RuntimeParams, "gssencmode")
+	}
+	return err
+}
+
 // requireTLS makes every connection attempt verify the server.
 func requireTLS(cfg *pgconn.Config, caFile string) error {
-	data, err := os.ReadFile(caFile)
+	data, err := fsutil.ReadText(caFile, fsutil.MaxTextBytes)
 	if err != nil {
 		return fmt.Errorf("read CA certificates: %w", err)
 	}

@@ -20,3 +20,19 @@ func TestErrorsOmitPasswords(t *testing.T) {
 		}
 	}
 }
+
+func TestOptionsOfLibpqStayInTheClient(t *testing.T) {
+	s := Settings{URLFile: t.TempDir() + "/url"}
+	for _, url := range []string{
+		"\ufeffhost=db keepalives=1 keepalives_idle=30 keepalives_interval=10 keepalives_count=5 gssencmode=disable\r\n",
+		"postgres://db/rows?keepalives=0&fallback_application_name=a&sslcompression=0",
+	} {
+		if err := os.WriteFile(s.URLFile, []byte(url), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		cfg, err := s.load()
+		if err != nil || cfg.Host != "db" || len(cfg.RuntimeParams) != 2 {
+			t.Errorf("%q gives %+v, %v; want only trivet's two parameters for the server", url, cfg, err)
+		}
+	}
+}

@@ -1,17 +1,17 @@
 package project
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 
 	"go.yaml.in/yaml/v3"
 
+	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/output/render"
+	"trivet/internal/sys/fsutil"
 )
 
 // FileName is the name that [Find] looks for.
@@ -96,29 +96,15 @@ func Load(path string, getenv func(string) string) (*File, error) {
 }
 
 func readDocument(path string) (*yaml.Node, error) {
-	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxSize) {
-		return nil, fmt.Errorf("not a regular file of at most %d KiB", maxSize>>10)
+	// Opening a pipe would block every command in the directory.
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
+		return nil, errors.New("not a regular file")
 	}
-	file, err := os.Open(path)
+	data, err := fsutil.ReadText(path, maxSize)
 	if err != nil {
-		return nil, errors.Unwrap(err)
+		return nil, errors.Unwrap(err) // the caller names the file
 	}
-	defer file.Close()
-	data, err := io.ReadAll(io.LimitReader(file, maxSize))
-	if err != nil {
-		return nil, err
-	}
-	var doc yaml.Node
-	decoder := yaml.NewDecoder(bytes.NewReader(data))
-	switch err := decoder.Decode(&doc); {
-	case errors.Is(err, io.EOF):
-		return &yaml.Node{Kind: yaml.MappingNode}, nil
-	case err != nil:
-		return nil, err
-	case !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF):
-		return nil, errors.New("more than one YAML document")
-	}
-	return doc.Content[0], nil
+	return config.ParseYAML(data)
 }
 
 func (f *File) parseIntercepts(n *yaml.Node) error {
@@ -140,6 +126,9 @@ func (f *File) parseMapping(n *yaml.Node) (out []Setting, _ error) {
 	seen := map[string]bool{}
 	for pair := n.Content; len(pair) >= 2; pair = pair[2:] {
 		s := Setting{Name: pair[0].Value, file: f, key: pair[0], value: pair[1]}
+		if s.key.Tag == "!!merge" {
+			return nil, s.Errorf("merge keys are not supported").WithHint("move what the intercepts share to the top level")
+		}
 		if seen[s.Name] {
 			return nil, s.Errorf("key %q is repeated", s.Name)
 		}

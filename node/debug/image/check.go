@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/containerd/containerd/v2/core/content"
@@ -29,13 +30,26 @@ type verifiedImage struct {
 	manifest ocispec.Descriptor
 }
 
+// comparePlatforms is negative if a suits this machine better than b, as amd64 does than 386.
+// Like containerd, it puts an unknown platform last.
+func comparePlatforms(a, b *ocispec.Platform) int {
+	isBetter := func(a, b *ocispec.Platform) bool { return a != nil && (b == nil || platforms.Default().Less(*a, *b)) }
+	switch {
+	case isBetter(a, b):
+		return -1
+	case isBetter(b, a):
+		return 1
+	}
+	return 0
+}
+
 // checker walks from the archive's index to the layers and verifies that each blob
 // is present and matches its descriptor. It links verified blobs to their parents
 // for containerd's garbage collector.
 type checker struct {
 	store *store
-	// manifests and layers cache the results of checkManifest and diffID.
-	manifests map[digest.Digest]bool
+	// manifests holds the platform of each checked image, or nil if it does not run here. layers caches diffID.
+	manifests map[digest.Digest]*ocispec.Platform
 	layers    map[digest.Digest]digest.Digest
 	// otherPlatforms lists the platforms that were skipped.
 	otherPlatforms []string
@@ -68,7 +82,16 @@ func (c *checker) check(ctx context.Context, index ocispec.Descriptor) ([]verifi
 	if len(out) == 0 {
 		return nil, platformError(c.otherPlatforms)
 	}
-	return out, nil
+	return c.keepBest(out), nil
+}
+
+// keepBest drops each image whose name another one has, for a platform that suits this machine better.
+func (c *checker) keepBest(all []verifiedImage) []verifiedImage {
+	return slices.DeleteFunc(slices.Clone(all), func(f verifiedImage) bool {
+		return f.name != "" && slices.ContainsFunc(all, func(other verifiedImage) bool {
+			return other.name == f.name && comparePlatforms(c.manifests[other.manifest.Digest], c.manifests[f.manifest.Digest]) < 0
+		})
+	})
 }
 
 // imageName returns the fully qualified reference of an image, or "" if it has
@@ -105,7 +128,7 @@ func (c *checker) resolve(ctx context.Context, desc ocispec.Descriptor) (ocispec
 	return desc, nil
 }
 
-// resolveIndex returns the first manifest of an index that matches this platform, or a zero descriptor.
+// resolveIndex returns the manifest of an index that best matches this platform, or a zero descriptor.
 func (c *checker) resolveIndex(ctx context.Context, desc ocispec.Descriptor) (ocispec.Descriptor, error) {
 	none := ocispec.Descriptor{}
 	var doc ocispec.Index
@@ -115,6 +138,8 @@ func (c *checker) resolveIndex(ctx context.Context, desc ocispec.Descriptor) (oc
 	if len(doc.Manifests) > maxChildren {
 		return none, invalidError("index %s has too many images: %d", desc.Digest, len(doc.Manifests))
 	}
+	// The runtime will choose in this order, and finds only the manifest that is kept.
+	slices.SortStableFunc(doc.Manifests, func(a, b ocispec.Descriptor) int { return comparePlatforms(a.Platform, b.Platform) })
 	for _, m := range doc.Manifests {
 		if images.IsIndexType(m.MediaType) {
 			return none, invalidError("index %s is nested too deeply", desc.Digest)
@@ -140,8 +165,8 @@ func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (b
 	if !images.IsManifestType(desc.MediaType) {
 		return false, invalidError("manifest %s has unsupported media type %.64q", desc.Digest, desc.MediaType)
 	}
-	if ok, done := c.manifests[desc.Digest]; done {
-		return ok, c.store.checkBlob(ctx, desc) // several names may refer to one image, each with its own descriptor
+	if platform, done := c.manifests[desc.Digest]; done {
+		return platform != nil, c.store.checkBlob(ctx, desc) // several names may refer to one image, each with its own descriptor
 	}
 	var doc ocispec.Manifest
 	if err := c.store.readJSON(ctx, desc, &doc); err != nil {
@@ -154,7 +179,7 @@ func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (b
 	if err := c.store.readJSON(ctx, doc.Config, &config); err != nil {
 		return false, err
 	}
-	c.manifests[desc.Digest] = false
+	c.manifests[desc.Digest] = nil
 	// Not an error: an archive may hold the image for several platforms.
 	if !platforms.Default().Match(config.Platform) {
 		c.otherPlatforms = append(c.otherPlatforms, platforms.Format(config.Platform))
@@ -172,7 +197,7 @@ func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (b
 	if err := c.linkChildren(ctx, desc, append([]ocispec.Descriptor{doc.Config}, doc.Layers...)...); err != nil {
 		return false, err
 	}
-	c.manifests[desc.Digest] = true
+	c.manifests[desc.Digest] = &config.Platform
 	return true, nil
 }
 

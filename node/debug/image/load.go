@@ -94,7 +94,7 @@ func (l Loader) Load(ctx context.Context, r io.Reader, name string) (refs []stri
 	if err != nil {
 		return nil, wrapStoreError(err)
 	}
-	check := checker{store: s, manifests: map[digest.Digest]bool{}, layers: map[digest.Digest]digest.Digest{}}
+	check := checker{store: s, manifests: map[digest.Digest]*ocispec.Platform{}, layers: map[digest.Digest]digest.Digest{}}
 	all, err := check.check(ctx, index)
 	if err != nil {
 		return nil, wrapStoreError(err)

@@ -5,7 +5,9 @@ package image
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"runtime"
@@ -245,4 +247,44 @@ func (t *triggerReader) Read(p []byte) (int, error) {
 		t.do()
 	}
 	return n, err
+}
+
+func TestBestPlatformIsKept(t *testing.T) {
+	t.Parallel()
+	d := containerdtest.Start(t)
+	const name, indexType = "registry.test/both:1", "application/vnd.oci.image.index.v1+json"
+	var blobs []containerdtest.File
+	var entries []any
+	var best string
+	for _, arch := range []string{map[string]string{"amd64": "386", "arm64": "arm"}[runtime.GOARCH], runtime.GOARCH} {
+		files := containerdtest.Image{Name: name, Files: map[string][]byte{"app": []byte(arch)}, Architecture: arch}.OCI(t)
+		manifest := files[len(files)-1].Data
+		entry := containerdtest.Descriptor("application/vnd.oci.image.manifest.v1+json", manifest)
+		entry["platform"] = map[string]string{"os": "linux", "architecture": arch}
+		entry["annotations"] = map[string]string{"io.containerd.image.name": name}
+		blobs, entries, best = append(blobs, files[2:]...), append(entries, entry), containerdtest.Digest(manifest)
+	}
+	index := func(entries ...any) []byte {
+		data, _ := json.Marshal(map[string]any{"schemaVersion": 2, "mediaType": indexType, "manifests": entries})
+		return data
+	}
+	nested := containerdtest.Descriptor(indexType, index(entries...))
+	nested["annotations"] = map[string]string{"io.containerd.image.name": name}
+	blobs = append(blobs, containerdtest.Blob(index(entries...)), containerdtest.File{Name: "oci-layout", Data: []byte(`{"imageLayoutVersion":"1.0.0"}`)})
+	for _, top := range [][]byte{index(nested), index(entries...), index(entries[1], entries[0])} {
+		archive := containerdtest.Tar(t, append(blobs, containerdtest.File{Name: "index.json", Data: top})...)
+		if got, err := (Loader{Address: d.Address}).Load(t.Context(), bytes.NewReader(archive), ""); err != nil || !slices.Equal(got, []string{name}) {
+			t.Fatalf("Load gives %v, %v", got, err)
+		}
+		ctx := containerdtest.In(t, namespace)
+		i, err := d.Client.GetImage(ctx, name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// The manifest is either the image, or the child that its index protects from the garbage collector.
+		info, err := d.Client.ContentStore().Info(ctx, i.Target().Digest)
+		if kept := fmt.Sprint(info.Digest, info.Labels); err != nil || !strings.Contains(kept, best) {
+			t.Errorf("%s keeps %s, %v; want %s", top, kept, err, best)
+		}
+	}
 }

@@ -51,7 +51,7 @@ The daemon handles these signals:
 				return err
 			}
 			if flags.check == checkConfig {
-				return flags.reportValid(app)
+				return checkNodeFiles(app, &flags, cfg)
 			}
 			cfg.Version, cfg.Token = build.Version, cmp.Or(flags.token, cfg.Token)
 			dialer.KeepAddresses(cfg.StateDir)
@@ -95,4 +95,12 @@ func newNodeProcessCmd(app *cli.App, role, short string, run func(context.Contex
 			return run(cmd.Context(), socket)
 		},
 	}
+}
+
+// checkNodeFiles completes "--check config" with the workloads file, which the configuration names.
+func checkNodeFiles(app *cli.App, flags *daemonFlags, cfg *node.Config) error {
+	if err := cfg.CheckWorkloads(); err != nil {
+		return err
+	}
+	return flags.reportValid(app)
 }

@@ -14,6 +14,7 @@ import (
 
 	"trivet/client"
 	"trivet/client/rows"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/feature"
@@ -77,6 +78,10 @@ func ParseConditions(namespace, workload string, filters []string) ([]rows.Condi
 	case hasKind && slices.Contains([]string{"svc", "service", "services"}, strings.ToLower(kind)):
 		return nil, errs.Errorf(codes.InvalidArgument, "rows record workloads, not Services").
 			WithHint("name the workload behind %s", workload)
+	case hasKind && !pattern.HasKind(workload) && kind == strings.ToLower(kind):
+		// Rows have no kind, so the rows of all namespaces would pass for those of shop/checkout.
+		return nil, errs.Errorf(codes.InvalidArgument, "%s in %s may be a namespace or a kind", kind, workload).
+			WithHint("name only the workload %s, and select a namespace with -n", name)
 	case hasKind:
 		filters = append(filters, rowset.ColumnWorkload+"="+name)
 	case workload != "":

@@ -67,4 +67,6 @@ spec:
     # OpenShift's DNS pods listen on 5353.
     - ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 5353, protocol: UDP}, {port: 5353}]
     {{- end }}
+{{- else if .Values.networkPolicy.clients }}
+{{- fail "networkPolicy.clients requires networkPolicy.enabled" }}
 {{- end }}

@@ -126,7 +126,7 @@ func TestProjectFileErrors(t *testing.T) {
 		"key:":                           `:1:5: key: expected a string`,
 		"key: ${UNSET}":                  `:1:6: key: variable UNSET is not set`,
 		"key: ${GITHUB_TOKEN}":           untrusted,
-		"port: &a [*a]":                  `:1:11: port: expected a string`,
+		"port: &a [*a]":                  `line 1: the nesting exceeds`,
 		"a: b\n c: d":                    `line 2`,
 		"- a":                            `:1:1: expected KEY: VALUE`,
 		"intercepts: {a: {mount: m}}":    `:1:18: mount applies to the whole command`,

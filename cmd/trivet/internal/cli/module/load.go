@@ -27,6 +27,7 @@ import (
 	"trivet/internal/module/modoci"
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/output/render"
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/sys/sudo"
 	"trivet/modules"
 )
@@ -164,7 +165,7 @@ func (l *Loader) parseFlags() (err error) {
 		o.MapSizes[name] = uint32(n)
 	}
 	if l.manifest != "" {
-		o.Manifest, err = readBundle(l.manifest)
+		o.Manifest, err = fsutil.ReadText(l.manifest, fsutil.MaxTextBytes)
 	}
 	return err
 }
@@ -274,7 +275,7 @@ func (l *Loader) warnOfExporterConfig(name string) {
 	if !isProgram || l.options.Warn == nil {
 		return
 	}
-	config, _ := readBundle(stem + ".yaml") // most programs have none
+	config, _ := fsutil.ReadText(stem+".yaml", fsutil.MaxTextBytes) // most programs have none
 	if modinfer.RefuseExporterConfig(config) != nil {
 		l.options.Warn("ignoring " + stem + ".yaml of ebpf_exporter: keys and histograms are raw numbers, " +
 			"and the maps and addresses that it would fill in stay empty")
@@ -306,7 +307,7 @@ func (l *Loader) readSignature(name string) (signature []byte, err error) {
 		return nil, nil
 	}
 	err = AsCaller(func() (err error) {
-		signature, err = os.ReadFile(name + signatureSuffix)
+		signature, err = fsutil.ReadText(name+signatureSuffix, fsutil.MaxTextBytes)
 		return err
 	})
 	if errors.Is(err, os.ErrNotExist) {

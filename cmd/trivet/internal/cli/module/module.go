@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"errors"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -112,15 +111,10 @@ func isBundle(content []byte) bool {
 	return err == nil
 }
 
-// readBundle reads at most one byte more than the maximum bundle size.
-func readBundle(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, modbundle.MaxSize+1))
-}
+// maxModuleFileBytes limits a file that holds a module. A libbpf tool is much larger than its object.
+const maxModuleFileBytes = 4 * modbundle.MaxSize
+
+func readBundle(path string) ([]byte, error) { return fsutil.ReadFile(path, maxModuleFileBytes) }
 
 // sign writes the signature of a bundle. It creates the key if there is none.
 func sign(a *cli.App, bundle string, digest modbundle.Digest, keyFile string) error {

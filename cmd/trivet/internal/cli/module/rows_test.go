@@ -118,6 +118,7 @@ func TestSQLMergesNodes(t *testing.T) {
 	wantOutput(fx, count("-n shop --node a"), 0, "N 2")
 	wantOutput(fx, count("-w web --since 30m"), 0, "N 2")
 	wantOutput(fx, count("-w deploy/web --since 30m"), 0, "N 2")
+	wantOutput(fx, count("-w shop/web"), render.ExitUsage, "", "may be a namespace")
 	wantOutput(fx, count("-w svc/web"), render.ExitUsage, "", "not Services")
 	watch := func(flags string) []string {
 		return strings.Fields("watch exits --node a --columns workload -o jsonl " + flags)
@@ -172,7 +173,7 @@ func TestSQLAsPeopleSaveIt(t *testing.T) {
 	var out strings.Builder
 	a := fx.NewApp(&out, &out)
 	a.In = strings.NewReader(query)
-	if code := a.Run(t.Context(), []string{"sql", "-"}, NewSQLCommand); code != 0 || strings.Join(strings.Fields(out.String()), " ") != "N 1" {
+	if code := a.Run(t.Context(), []string{"sql", "-", "--context", "shop-operator"}, NewSQLCommand); code != 0 || strings.Join(strings.Fields(out.String()), " ") != "N 1" {
 		t.Errorf("a query on standard input: exit %d, %s", code, &out)
 	}
 }
