@@ -13,8 +13,10 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/kubernetes/bootstrap"
+	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -33,6 +35,8 @@ func (s *Server) wireRepair() {
 		s.denials = &bootstrap.Denials{Installation: in, Root: s.machine.Root, IsLeader: s.replica.IsLeader, Reinstate: s.authority.Reinstate}
 		s.tasks = append(s.tasks, s.denials.Run)
 		s.health.Add(s.denials.Check)
+	} else {
+		s.health.Add(s.checkFounding)
 	}
 }
 
@@ -47,6 +51,16 @@ func (s *Server) markServed(ctx context.Context) {
 		// The directory may be read-only. Users with certificates from `ca init` then reach new servers, but have no grant there.
 		_ = os.WriteFile(filepath.Join(dir, servedFile), nil, 0o600)
 	}
+}
+
+// checkFounding warns while new servers have taken the place of others, and have no policy yet.
+func (s *Server) checkFounding() health.Check {
+	c, root := health.Check{Name: "denials", Level: health.OK, Message: "no earlier state is known to be missing"}, s.machine.Root()
+	if d := root.Meta().GetDistrust(); d.GetFounding() && !d.GetSparesOffline() && root.Len(fsm.TablePolicies) == 0 {
+		c.Level, c.Message = health.Warning, "the servers are new, and lack the policies and denials of the earlier ones"
+		c.Hint = "run `trivet admin snapshot restore FILE --force` before you create tokens, or write a policy to start empty"
+	}
+	return c
 }
 
 // recordForks stores what halted servers report about lost writes, until ctx is done. Users then stay out while

@@ -49,6 +49,7 @@ func (s *Snapshot) Restored(current *Root, o RestoreOptions) (*Snapshot, error) 
 	root.history.current.last = restoredAway
 
 	t := &tx{work: root, enc: newEncoder()}
+	covered := current.HasDistrusted(s.root)
 	for _, old := range slices.Collect(root.instances.all) {
 		row := edit(old)
 		row.State = instanceInit
@@ -61,12 +62,18 @@ func (s *Snapshot) Restored(current *Root, o RestoreOptions) (*Snapshot, error) 
 	} else {
 		t.keepKeys(current)
 	}
-	t.keepDistrust(current, continuous, o)
+	t.keepDistrust(current, continuous, covered, o)
 	return &Snapshot{root: root.publish(newRoot())}, nil
 }
 
-// keepDistrust decides which of the users' certificates outlast a restore.
-func (t *tx) keepDistrust(current *Root, continuous bool, o RestoreOptions) {
+// HasDistrusted reports whether a repair has revoked the users' certificates since saved, so that another need not.
+func (r *Root) HasDistrusted(saved *Root) bool {
+	const rounding = 1e9 // see nextCutoff
+	return r.IsRepaired() && r.Lineage() == saved.Lineage() && r.meta.GetDistrust().GetCutoff()+rounding > saved.meta.GetTime()
+}
+
+// keepDistrust decides which of the users' certificates outlast a restore. covered is the result of [Root.HasDistrusted].
+func (t *tx) keepDistrust(current *Root, continuous, covered bool, o RestoreOptions) {
 	live, saved := current.meta.GetDistrust(), t.work.meta.GetDistrust()
 	if o.NewKeys || live.GetCutoff() >= saved.GetCutoff() {
 		t.work.meta.Distrust = live
@@ -77,6 +84,8 @@ func (t *tx) keepDistrust(current *Root, continuous bool, o RestoreOptions) {
 	// Servers of version 1 would drop the field, and with it the revocation.
 	t.work.commandVersion = max(t.work.commandVersion, 2)
 	switch {
+	case covered:
+		t.revokeSavedTokens(current)
 	case !o.NewKeys:
 		t.distrustUsers(o.Operator, o.OperatorCutoff)
 	case !current.IsRepaired():

@@ -162,14 +162,14 @@ func describeRestore(a *archive.Archive, current *fsm.Root, o fsm.RestoreOptions
 	}
 	if o.NewKeys {
 		resp.Sessions, resp.Intercepts = 0, 0
-	} else if resp.GetRevocationsLost() {
+	} else if resp.GetRevocationsLost() && !current.HasDistrusted(saved) {
 		resp.Warnings = append(resp.Warnings, "these servers cannot know the latest denials, so all tokens and "+
 			"the certificates of all users but you are revoked; users must log in again")
 	}
 	if resp.GetRevocationsLost() {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf(
-			"denials and restrictions of machines, key rotations and policy changes "+
-				"made on the previous servers after %s are lost; repeat them now", a.Meta.CreatedAt.Format(time.RFC3339)))
+			"denials, restrictions, key rotations and policy changes made on the previous servers after %s are lost; "+
+				"repeat them now, before you create tokens", a.Meta.CreatedAt.Format(time.RFC3339)))
 	} else if !haveSamePolicies(current, saved) {
 		resp.Warnings = append(resp.Warnings,
 			"policy changes made after the snapshot were undone, which may grant access again; review `trivet admin policy list`")

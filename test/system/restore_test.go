@@ -109,6 +109,9 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	}
 
 	mallory.wantRefusal(t, "older than the servers")
+	if r := c.Trivet(t, harness.OperatorContext, "doctor"); !strings.Contains(r.Out, "snapshot restore") {
+		t.Errorf("doctor does not ask for the restore:\n%s", r.Out)
+	}
 	c.Trivet(t, harness.ClientContext, "list").WantFailure(t, render.ExitDenied, "older than the servers", "trivet login")
 	if code, err := i.Wait(harness.Deadline(t, waitTimeout)); err != nil || code != render.ExitDenied {
 		t.Errorf("the intercept of a user with a revoked certificate: exit %d, %v", code, err)
@@ -146,10 +149,15 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	if r := harness.Trivet(t, env, "login", "--token", token.GetSecret(), "--name", "guest", "--server", c.Dev.Addresses[1]); r.Code == 0 {
 		t.Error("a token from before the restore still works")
 	}
+	user := logIn(t, c, "client", devenv.UserName())
+	if r := runSnapshot("restore", file, "--force"); r.Code != 0 || strings.Contains(r.Err, "log in again") {
+		t.Errorf("second restore: exit %d, want 0 and no further revocation: %s", r.Code, r.Err)
+	}
+	mallory.wantRefusal(t, "restored or recovered")
 	wait.Until(t, "the restored intercept has lost its owner", func() bool {
 		return !slices.ContainsFunc(c.Intercepts(t, 0), func(i harness.InterceptInfo) bool { return i.OwnerState == "PRESENT" })
 	})
-	again := harness.Command{Name: "again", Path: harness.Binary(t), Env: logIn(t, c, "client", devenv.UserName()), Args: []string{
+	again := harness.Command{Name: "again", Path: harness.Binary(t), Env: user, Args: []string{
 		"intercept", harness.Workload, "--name", "again", "-p", fmt.Sprint(local.Port, ":", harness.PortName), "--all", "--force", "-o", "jsonl",
 	}}
 	i = harness.LaunchIntercept(t, "again", again)
