@@ -8,6 +8,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -31,6 +32,7 @@ const servedFile = "served"
 // wireRepair starts what brings lost denials back.
 func (s *Server) wireRepair() {
 	s.tasks = append(s.tasks, s.recordForks, s.markServed)
+	s.health.Add(s.checkLostWrites)
 	if in := s.cfg.installation(); in != nil {
 		s.denials = &bootstrap.Denials{Installation: in, Root: s.machine.Root, IsLeader: s.replica.IsLeader, Reinstate: s.authority.Reinstate}
 		s.tasks = append(s.tasks, s.denials.Run)
@@ -51,6 +53,18 @@ func (s *Server) markServed(ctx context.Context) {
 		// The directory may be read-only. Users with certificates from `ca init` then reach new servers, but have no grant there.
 		_ = os.WriteFile(filepath.Join(dir, servedFile), nil, 0o600)
 	}
+}
+
+// checkLostWrites warns of writes that only a removed server has.
+func (s *Server) checkLostWrites() health.Check {
+	c := health.Check{Name: "writes", Level: health.OK, Message: "no removed server has reported lost writes"}
+	for _, peer := range s.dir.ListForked() {
+		if s.dir.Address(peer.GetId()) == "" {
+			c.Level, c.Message = health.Warning, peer.GetName()+" was removed with acknowledged writes that the cluster lacks"
+			c.Hint = "its denials of users and nodes were repeated; check your policies and settings"
+		}
+	}
+	return c
 }
 
 // checkFounding warns while new servers have taken the place of others, and have no policy yet.
@@ -79,11 +93,16 @@ func (s *Server) recordFork(ctx context.Context, peer *peerv1.ServerInfo) error 
 	if !s.replica.IsLeader() {
 		return nil
 	}
-	root, err := s.authority.Reinstate(ctx, peer.GetDenials())
+	// A member may have the name of a server that the other history has denied.
+	denials := slices.DeleteFunc(slices.Clone(peer.GetDenials()), func(row *commandv1.IdentityRow) bool {
+		role, _ := fsm.RoleOf(row.GetUri())
+		return pki.Role(role) == pki.RoleServer
+	})
+	root, err := s.authority.Reinstate(ctx, denials)
 	if err != nil {
 		return err
 	}
-	if row, _ := root.Server(peer.GetId()); row.GetForked() {
+	if row, _ := root.Server(peer.GetId()); row.GetForked() || s.dir.Address(peer.GetId()) == "" {
 		return nil
 	}
 	_, err = s.engine.Propose(ctx, s.local.Identity.String(), nil, &commandv1.Command{Op: &commandv1.Command_PutServer{

@@ -101,7 +101,7 @@ func MinVersion(c *commandv1.Command) (version uint32, ok bool) {
 	if c.GetReportSandboxes() != nil {
 		return 2, true // logs have it at version 1, but not every server of that version knows it
 	}
-	if raise := c.GetRaiseEpoch(); (raise != nil && raise.RepairedBy != nil) || c.GetPutServer().GetServer().GetForked() {
+	if c.GetRaiseEpoch().GetDistrust() != nil || c.GetPutServer().GetServer().GetForked() {
 		return 2, true
 	}
 	return op.minVersion, true

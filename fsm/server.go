@@ -51,8 +51,8 @@ func (t *tx) raiseEpoch(op *commandv1.RaiseEpoch) *commandv1.Result {
 	}
 	old := edit(t.work.meta)
 	t.work.meta.RestoreEpoch = op.GetEpoch()
-	if op.RepairedBy != nil {
-		t.distrustUsers(op.GetRepairedBy(), 0)
+	if d := op.GetDistrust(); d != nil {
+		t.distrustUsers(d.GetOperator(), d.GetOperatorCutoff())
 	}
 	t.announceMeta(old)
 	return done()

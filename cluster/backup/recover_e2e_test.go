@@ -32,7 +32,9 @@ func put(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, value
 }
 
 // Two of three servers are lost permanently.
-func asOperator(string) (string, error) { return "op", nil }
+func asOperator(string) (replica.Operator, error) {
+	return replica.Operator{URI: "spiffe://test/operator/op"}, nil
+}
 
 func TestRecoverSingleSurvivor(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)

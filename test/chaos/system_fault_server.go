@@ -6,9 +6,11 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
+	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/test/kit/devtest"
 )
@@ -158,7 +160,8 @@ func (r *run) recoversFrom(s *server) action {
 			}
 		}
 		self := "self=" + s.Config.Advertise
-		args := []string{"admin", "server", "recover", self, "--dir", s.Config.DataDir, "--operator", r.operator.name}
+		certificate := filepath.Join(r.operator.credentials, pki.ChainFile)
+		args := []string{"admin", "server", "recover", self, "--dir", s.Config.DataDir, "--operator", certificate}
 		return sequence(ctx, apply(r.writeContext, r.operator), r.forcing("can lose acknowledged writes", args...),
 			r.reissuing(apply(r.startServer, s), r.awaitServers))
 	}

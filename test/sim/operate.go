@@ -255,7 +255,7 @@ func (o *operator) recoverFrom(survivor *server, lost ...*server) {
 	o.excused = allDenials // a server answers no call until it has committed the epoch
 	o.awaitRest()
 	epoch := max(survivor.machine.Root().Meta().GetRestoreEpoch()+1, uint64(survivor.wall()/1e9))
-	raise := &commandv1.RaiseEpoch{Epoch: epoch, RepairedBy: new(o.repairer.id.String())}
+	raise := &commandv1.RaiseEpoch{Epoch: epoch, Distrust: &commandv1.Distrust{Operator: o.repairer.id.String()}}
 	o.proposeAs(survivor.identity(), &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: raise}})
 	o.excused = noDenials
 	o.join(lost...)

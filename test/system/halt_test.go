@@ -155,8 +155,8 @@ func TestEntryThatPanics(t *testing.T) {
 		f.plant(t, "custom/all", 0)
 		dir := t.TempDir()
 		requireNoError(t, os.CopyFS(dir, os.DirFS(f.Dev.Path(s.Name))))
-		cmd := exec.Command(f.exe, "admin", "server", "recover", "self="+f.Dev.Addresses[0], "--dir", dir, "--force", "--operator", "olga")
-		cmd.Env = append(os.Environ(), f.faults(0).Variable())
+		cmd := exec.Command(f.exe, "admin", "server", "recover", "self="+f.Dev.Addresses[0], "--dir", dir, "--force")
+		cmd.Env = append(f.Env(harness.OperatorContext), f.faults(0).Variable())
 		if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "has applied it before") {
 			t.Errorf("recover: %v, want a refusal:\n%s", err, out)
 		}

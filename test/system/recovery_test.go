@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"trivet/client"
+	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
@@ -32,6 +34,14 @@ func logIn(t *testing.T, c *harness.Cluster, role, name string) login {
 	}
 	env.wantAccess(t)
 	return env
+}
+
+// certificate returns the path of the user's certificate.
+func (l login) certificate(t *testing.T) string {
+	t.Helper()
+	file, err := client.LoadFile(strings.TrimPrefix(l[0], "TRIVET_CONFIG="))
+	requireNoError(t, err)
+	return filepath.Join(file.Contexts[0].Credentials, pki.ChainFile)
 }
 
 func (l login) wantAccess(t *testing.T) {
@@ -74,8 +84,8 @@ func recoverArgs(c *harness.Cluster, server int, more ...string) []string {
 	return append([]string{"admin", "server", "recover", self, "--dir", dir, "--force"}, more...)
 }
 
-// startFromOldDisk leaves the first server with a write and a denial that the others have lost.
-func startFromOldDisk(t *testing.T) (c *harness.Cluster, mallory, alice login) {
+// loseWrites leaves the first server stopped, with a write and a denial that the others have lost.
+func loseWrites(t *testing.T) (c *harness.Cluster, mallory, alice login) {
 	t.Helper()
 	c = harness.StartServers(t)
 	mallory, alice = logIn(t, c, "client", "mallory"), logIn(t, c, "client", "alice")
@@ -92,13 +102,25 @@ func startFromOldDisk(t *testing.T) (c *harness.Cluster, mallory, alice login) {
 	requireNoError(t, os.CopyFS(disk, os.DirFS(old)))
 	startServers(t, c, 1, 2)
 	requireNoError(t, c.Dev.WaitReady(harness.Deadline(t, waitTimeout), 1))
-	startServers(t, c, 0)
-	awaitDoctor(t, c, 1, formatFinding("cluster", "history", "critical"))
-	awaitDoctor(t, c, 1, "`trivet admin server recover` on server-1")
+	return c, mallory, alice
+}
+
+func awaitDenial(t *testing.T, c *harness.Cluster, mallory login) {
+	t.Helper()
 	wait.Until(t, "the majority has repeated the denial", func() bool {
 		return strings.Contains(c.MustRun(t, "admin", "identity", "list", "--server", c.Dev.Addresses[1]).Out, "mallory")
 	})
 	mallory.wantRefusal(t, "deny-list")
+}
+
+// startFromOldDisk is like loseWrites, but the first server is back.
+func startFromOldDisk(t *testing.T) (c *harness.Cluster, mallory, alice login) {
+	t.Helper()
+	c, mallory, alice = loseWrites(t)
+	startServers(t, c, 0)
+	awaitDoctor(t, c, 1, formatFinding("cluster", "history", "critical"))
+	awaitDoctor(t, c, 1, "`trivet admin server recover` on server-1")
+	awaitDenial(t, c, mallory)
 	alice.wantRefusal(t, "lost acknowledged writes")
 	return c, mallory, alice
 }
@@ -123,6 +145,16 @@ func TestLostWritesAreGivenUp(t *testing.T) {
 	awaitExit(t, c, 0)
 }
 
+func TestReplacedServerReturnsWithLostDenial(t *testing.T) {
+	t.Parallel()
+	c, mallory, _ := loseWrites(t)
+	c.MustRun(t, "admin", "server", "remove", "server-1")
+	startServers(t, c, 0)
+	awaitExit(t, c, 0)
+	awaitDoctor(t, c, 0, "server-1 was removed with acknowledged writes")
+	awaitDenial(t, c, mallory)
+}
+
 func TestServerFromAnOldDisk(t *testing.T) {
 	t.Parallel()
 	c, mallory, _ := startFromOldDisk(t)
@@ -139,23 +171,35 @@ func TestServerFromAnOldDisk(t *testing.T) {
 func TestRecoveryThatMissedDenials(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServers(t)
-	mallory, oscar, olga := logIn(t, c, "client", "mallory"), logIn(t, c, "operator", "oscar"), logIn(t, c, "operator", "olga")
+	mallory, oscar := logIn(t, c, "client", "mallory"), logIn(t, c, "operator", "oscar")
+	replaceLaptop := func() login {
+		c.MustRun(t, "admin", "identity", "deny", "operator/olga")
+		c.MustRun(t, "admin", "identity", "allow", "operator/olga")
+		return logIn(t, c, "operator", "olga")
+	}
+	revoked, stolen := logIn(t, c, "operator", "olga"), replaceLaptop()
 	token := createToken(t, c, "client", "mallory")
 	c.WantSameState(t)
-	killServers(t, c, 0)
+	requireNoError(t, c.Dev.Servers[0].Stop())
+	olga := replaceLaptop()
 	c.MustRun(t, "admin", "identity", "deny", "client/mallory")
 	c.MustRun(t, "admin", "identity", "deny", "operator/oscar")
 	killServers(t, c, 1, 2)
 
 	nobody := []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}
-	harness.Trivet(t, nobody, recoverArgs(c, 0)...).WantFailure(t, render.ExitUsage, "missed a denial", "--operator NAME")
-	harness.Trivet(t, nobody, recoverArgs(c, 0, "--operator", "client/olga")...).WantFailure(t, render.ExitUsage, "not an operator", "--operator")
-	if r := harness.Trivet(t, nobody, recoverArgs(c, 0, "--operator", "olga")...); r.Code != 0 || !strings.Contains(r.Err, "log in again") {
+	recoverAs := func(l login) harness.Result {
+		return harness.Trivet(t, nobody, recoverArgs(c, 0, "--operator", l.certificate(t))...)
+	}
+	harness.Trivet(t, nobody, recoverArgs(c, 0)...).WantFailure(t, render.ExitUsage, "missed a denial", "--operator FILE")
+	recoverAs(mallory).WantFailure(t, render.ExitUsage, "not an operator", "--operator")
+	recoverAs(revoked).WantFailure(t, render.ExitUsage, "is revoked", "--operator")
+	if r := recoverAs(olga); r.Code != 0 || !strings.Contains(r.Err, "log in again") {
 		t.Fatalf("recover: exit %d, want 0 and a warning: %s", r.Code, r.Err)
 	}
 	c.Restart(t, 0)
 	mallory.wantRefusal(t, "restored or recovered")
 	oscar.wantRefusal(t, "restored or recovered")
+	stolen.wantRefusal(t, "restored or recovered")
 	if r := harness.Trivet(t, nobody, "login", "--token", token, "--server", c.Dev.Addresses[0]); r.Code == 0 {
 		t.Error("a token from before the recovery still works")
 	}

@@ -24,14 +24,14 @@ func (d *Discovery) listClaimedAddresses() (addresses []string) {
 }
 
 // awaitNextRound waits for interval, or less if a member claims a new address, the clocks seem to differ,
-// or this server has forked and the last round has not said so.
-func (d *Discovery) awaitNextRound(ctx context.Context, interval time.Duration, saidForked bool) error {
+// or this server's standing is no longer that of the last round.
+func (d *Discovery) awaitNextRound(ctx context.Context, interval time.Duration, said standing) error {
 	for ; interval > 0; interval -= joinInterval {
 		if err := tick.Wait(ctx, min(interval, joinInterval)); err != nil || len(d.listClaimedAddresses()) > 0 {
 			return err
 		}
 		// If all clocks have stepped, as when a machine wakes, each server takes its own for wrong until it measures again.
-		if d.dir.hasSkew() || d.cfg.Raft.Halted().IsFork() != saidForked {
+		if d.dir.hasSkew() || d.standing() != said {
 			return nil
 		}
 	}

@@ -247,6 +247,11 @@ func (a *Admin) Dial(nameOrID string) (peersvc.PeerClient, error) {
 
 // Join adds a server and returns the new configuration. It fails on a follower.
 func (a *Admin) Join(ctx context.Context, info *peerv1.ServerInfo, replaces string) ([]*peerv1.ServerInfo, error) {
+	isOutdated := info.GetForked() || (info.GetHasState() && info.GetEpoch() < a.dir.raft.Epoch())
+	if isOutdated && findMember(a.dir.raft.Members(), info.GetId()) == nil {
+		return nil, errs.Errorf(codes.FailedPrecondition, "server %s has data of another history of the cluster", info.GetName()).
+			WithHint("stop it, empty its data directory, and start it with `join` in its configuration")
+	}
 	s := Server{ID: info.GetId(), Name: info.GetName(), Address: info.GetAddress(), CommandVersion: info.GetCommandVersion()}
 	if err := a.manager.Join(ctx, s, replaces); err != nil {
 		return nil, toAPIError(err)

@@ -183,14 +183,15 @@ func (d *Discovery) HandleHello(caller *peerv1.ServerInfo) *peerv1.HelloResponse
 func (d *Discovery) Run(ctx context.Context) {
 	d.dir.put(d.Info())
 	for {
-		forked := d.cfg.Raft.Halted().IsFork()
+		said := d.standing()
 		d.probeAll(ctx)
+		d.stopIfGivenUp(said)
 		interval, err := d.advance(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		d.recordObstacle(err)
-		if d.awaitNextRound(ctx, interval, forked) != nil {
+		if d.awaitNextRound(ctx, interval, said) != nil {
 			return
 		}
 	}

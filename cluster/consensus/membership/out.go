@@ -6,6 +6,7 @@ package membership
 
 import (
 	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -64,18 +65,38 @@ func (d *Discovery) stop(informant *peerv1.ServerInfo, denied bool) {
 	d.fail(d.cfg.Raft.MarkDropped(informant.GetName(), denied))
 }
 
+// A standing is what a round of Hellos must not be late to tell, or to ask about.
+type standing struct{ forked, removed bool }
+
+func (d *Discovery) standing() standing {
+	return standing{forked: d.cfg.Raft.Halted().IsFork(), removed: d.removed.Load()}
+}
+
+// stopIfGivenUp ends a server that cannot be added again, once it has told the others its denials.
+func (d *Discovery) stopIfGivenUp(said standing) {
+	if said.forked && said.removed {
+		d.fail(errs.Errorf(codes.FailedPrecondition, "this server was removed, and has acknowledged writes that the cluster lacks").
+			WithHint("the cluster repeats its denials; check the policies, and then empty %s", d.cfg.DataDir))
+	}
+}
+
 // compareHistory halts this server if its leader lacks what it has applied.
 func (d *Discovery) compareHistory(resp *peerv1.HelloResponse) {
-	peer := resp.GetServer()
 	// Another cluster may answer at a member's address, and a recovery gives up writes on purpose.
-	if resp.GetMember() && !slices.Contains(d.cfg.Raft.ListDropped(), peer.GetId()) {
+	isOwnCluster := resp.GetMember() || d.removed.Load()
+	if isOwnCluster && !slices.Contains(d.cfg.Raft.ListDropped(), resp.GetServer().GetId()) {
 		d.cfg.Raft.CompareHistory(fsm.DecodeHistory(resp.GetHistory()))
 	}
 }
 
-// ListForked returns the other members that have said that they keep writes which the leader has lost.
+// forkNotice is how long the word of a forked server counts.
+const forkNotice = time.Hour
+
+// ListForked returns the servers, members or not, that have lately said that they keep writes which the leader has lost.
 func (d *Directory) ListForked() []*peerv1.ServerInfo {
-	return slices.DeleteFunc(d.PeerInfos(), func(info *peerv1.ServerInfo) bool { return !info.GetForked() })
+	return slices.DeleteFunc(d.discovered(), func(info *peerv1.ServerInfo) bool {
+		return !info.GetForked() || time.Since(time.Unix(0, info.GetTime())) > forkNotice
+	})
 }
 
 // HasFork reports whether a member is known to keep writes that the leader has lost, even if it is down.
@@ -85,5 +106,5 @@ func (d *Directory) HasFork() bool {
 			return true
 		}
 	}
-	return d.raft.Halted().IsFork() || len(d.ListForked()) > 0
+	return d.raft.Halted().IsFork() || slices.ContainsFunc(d.PeerInfos(), (*peerv1.ServerInfo).GetForked)
 }

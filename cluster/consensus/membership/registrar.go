@@ -10,7 +10,6 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
-	"trivet/internal/auth/pki"
 	"trivet/internal/timing/retry"
 	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -66,11 +65,8 @@ func (r *Registrar) raiseEpoch(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
 	op := &commandv1.RaiseEpoch{Epoch: epoch}
-	if name, pending := r.Raft.PendingRepair(); pending {
-		op.RepairedBy = new("")
-		if name != "" {
-			*op.RepairedBy = pki.ID{Cluster: r.Local.Identity.Cluster, Role: pki.RoleOperator, Name: name}.String()
-		}
+	if operator, pending := r.Raft.PendingRepair(); pending {
+		op.Distrust = &commandv1.Distrust{Operator: operator.URI, OperatorCutoff: operator.Cutoff}
 	}
 	_, err := r.Store.Propose(ctx, r.Local.Identity.String(), nil, &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: op}})
 	return err

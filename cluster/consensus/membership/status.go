@@ -123,10 +123,6 @@ func (d *Discovery) DetectRemoval(members []replica.Member) {
 		return
 	}
 	removed := d.isRemoved(members)
-	if removed && d.cfg.Raft.Halted().IsFork() { // it cannot be added again
-		d.fail(errs.Errorf(codes.FailedPrecondition, "this server was removed from the cluster, which has given up the writes that it kept").
-			WithHint("to add it again, empty %s and start it with `join` in its configuration", d.cfg.DataDir))
-	}
 	if d.removed.Swap(removed) == removed {
 		return
 	}

@@ -3,6 +3,7 @@
 package replica
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -22,7 +23,7 @@ const (
 	// epochFile holds the restore epoch that [Recover] chose. The server commits it through
 	// the log: survivors that each changed their own state could diverge.
 	epochFile = "recovery-epoch"
-	// repairFile holds the epoch of the latest recovery that may have lost writes, and the name of its operator, if any.
+	// repairFile holds the epoch of the latest recovery that may have lost writes, and its Operator, as JSON.
 	repairFile = "recovered-by"
 	// droppedFile holds the name of the server that has told this one that it is out, and then deniedMarker
 	// if the reason is not a recovery.
@@ -60,37 +61,39 @@ func beginEpoch(dir string, epoch uint64) error {
 	return nil
 }
 
+// An Operator is the one user whose certificates outlast a recovery. The zero value is nobody.
+type Operator struct {
+	URI string `json:"uri"`
+	// Cutoff is the generation from which they do.
+	Cutoff int64 `json:"cutoff"`
+}
+
 // A repair is the content of repairFile.
 type repair struct {
-	epoch    uint64
-	operator string
+	Epoch    uint64   `json:"epoch"`
+	Operator Operator `json:"operator"`
 }
 
 func loadRepair(dir string) (r repair, err error) {
 	raw, err := os.ReadFile(filepath.Join(dir, repairFile))
-	if errors.Is(err, os.ErrNotExist) {
-		return r, nil
+	if err == nil {
+		err = json.Unmarshal(raw, &r)
 	}
-	if err != nil {
-		return r, err
-	}
-	epoch, operator, _ := strings.Cut(strings.TrimSpace(string(raw)), " ")
-	r.operator = operator
-	r.epoch, err = strconv.ParseUint(epoch, 10, 64)
-	if err != nil {
-		return r, fmt.Errorf("parse %s: %w", filepath.Join(dir, repairFile), err)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return r, fmt.Errorf("load %s: %w", filepath.Join(dir, repairFile), err)
 	}
 	return r, nil
 }
 
 func (r repair) save(dir string) error {
-	return fsutil.WriteFile(filepath.Join(dir, repairFile), fmt.Appendln(nil, r.epoch, r.operator), 0o600)
+	raw, _ := json.Marshal(r) // cannot fail for these types
+	return fsutil.WriteFile(filepath.Join(dir, repairFile), raw, 0o600)
 }
 
 // PendingRepair reports whether the state has yet to revoke the users' certificates after a recovery,
-// and returns the name of the operator to spare.
-func (r *Replica) PendingRepair() (operator string, pending bool) {
-	return r.repair.operator, r.repair.epoch > r.cfg.Machine.Root().Meta().GetRestoreEpoch()
+// and returns the operator to spare.
+func (r *Replica) PendingRepair() (_ Operator, pending bool) {
+	return r.repair.Operator, r.repair.Epoch > r.cfg.Machine.Root().Meta().GetRestoreEpoch()
 }
 
 // Epoch returns the restore epoch of the state, or the epoch of a recovery if it is higher and

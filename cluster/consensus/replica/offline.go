@@ -80,9 +80,9 @@ type Recovery struct {
 	// Skip must list exactly the indexes of the entries that cannot be applied, which are left out. Indexes
 	// beyond the log are ignored. If that leaves nothing to do, the error is [ErrNothingToSkip].
 	Skip []uint64
-	// Operator is called before anything changes if writes may be lost, and so denials. It returns the name of
-	// the cluster's one operator whose certificates stay valid, or "". If it is nil, there is none.
-	Operator func(cluster string) (string, error)
+	// Operator is called before anything changes if writes may be lost, and so denials. It gets the
+	// name of the cluster. If it is nil, no operator is spared.
+	Operator func(cluster string) (Operator, error)
 	// Revoke calls Operator even if no write can be lost.
 	Revoke bool
 }
@@ -107,7 +107,7 @@ func Recover(dataDir string, r Recovery) (err error) {
 	if err != nil {
 		return fmt.Errorf("recover %s: %w", dataDir, err)
 	}
-	revoke, operator := r.Revoke || !keepsMajority(latest, conf), ""
+	revoke, operator := r.Revoke || !keepsMajority(latest, conf), Operator{}
 	if revoke && r.Operator != nil {
 		cluster, _ := os.ReadFile(filepath.Join(dataDir, clusterFile)) // no identity belongs to a cluster without a name
 		if operator, err = r.Operator(strings.TrimSpace(string(cluster))); err != nil {

@@ -147,6 +147,14 @@ func (s *Source) Revocations() *Revocations { return &s.revoked.Load().list }
 // RevocationVersion returns the fingerprint of the encoding of that list.
 func (s *Source) RevocationVersion() string { return s.revoked.Load().version }
 
+// ReadRevocations returns the list in dir, which is empty if dir has none.
+func ReadRevocations(dir string) (*Revocations, error) {
+	var s Source
+	s.revoked.Store(noRevocations)
+	err := s.LoadRevocations(dir)
+	return s.Revocations(), err
+}
+
 // LoadRevocations reads the list in dir, if there is one, and stores later lists there.
 // OpenSource calls it for the credentials directory.
 func (s *Source) LoadRevocations(dir string) error {

@@ -5,10 +5,11 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
+	"fmt"
 	"os"
-	"path"
-	"slices"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/output/render"
+	"trivet/internal/sys/fsutil"
 )
 
 // offlineTimeout is the default timeout of a recovery.
@@ -50,7 +52,7 @@ type recoverOptions struct {
 	force bool
 	// skip has the indexes of the log entries to leave out.
 	skip []uint
-	// operator is the name of the operator whose certificates stay valid.
+	// operator is the file with the certificate that stays valid.
 	operator string
 }
 
@@ -67,16 +69,17 @@ server-id file. If only one server survives, you can use "self" as its ID.
 This is a last resort. Writes that only the lost servers stored are lost, and
 uncommitted log entries become committed. Without --force, the command only
 shows where the server's log ends, so that you can choose the survivor with the
-most recent log.
+most recent log, unless "trivet doctor" has named one.
 
 A lost write may have been a denial. The recovery therefore revokes all tokens,
-and the certificates of all users but the operator whom --operator names. On
-Kubernetes, users get new ones by themselves, and the flag is not needed.
+and the certificates of all users but yours. Pass a copy of your tls.crt with
+--operator. On Kubernetes, users get new certificates by themselves, and the
+flag is not needed.
 
 If "trivet doctor" reports a log entry that no server can apply, stop all
 servers. Then run this command on each of them with --skip-entries and without a
 list of servers. The membership does not change.`,
-		Example: `  trivet admin server recover self=192.0.2.1:7400 --dir /var/lib/trivet-server/data --operator olga
+		Example: `  trivet admin server recover self=192.0.2.1:7400 --dir /var/lib/trivet-server/data --operator tls.crt
   trivet admin server recover --skip-entries 57 --dir /var/lib/trivet-server/data`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, servers []string) error { return o.run(cmd.Context(), a, servers) },
@@ -84,7 +87,7 @@ list of servers. The membership does not change.`,
 	f := cmd.Flags()
 	f.StringVar(&o.dir, "dir", "", "Data `directory` of a stopped server")
 	f.UintSliceVar(&o.skip, "skip-entries", nil, "Skip the log entries with these `numbers`; use it if no server can apply them")
-	f.StringVar(&o.operator, "operator", "", "Keep the certificates of the operator with this `name` (default: that of the context)")
+	f.StringVar(&o.operator, "operator", "", "Spare the operator whose certificate is in this `file` (default: that of the context)")
 	f.BoolVar(&o.force, "force", false, "Confirm that acknowledged writes may be lost")
 	_ = cmd.MarkFlagRequired("dir")
 	return cmd
@@ -108,10 +111,10 @@ func (o *recoverOptions) run(ctx context.Context, a *cli.App, servers []string) 
 	ctx, cancel := a.LocalTimeout(ctx, offlineTimeout)
 	defer cancel()
 	var refusal error
-	chooseOperator := func(cluster string) (string, error) {
-		v.UsersRevoked = true
-		v.Operator, refusal = o.chooseOperator(a, cluster)
-		return v.Operator, refusal
+	chooseOperator := func(cluster string) (operator replica.Operator, _ error) {
+		operator, refusal = o.chooseOperator(a, cluster)
+		v.UsersRevoked, v.Operator = true, operator.URI
+		return operator, refusal
 	}
 	recovery := replica.Recovery{Members: members, Skip: v.Skipped, Operator: chooseOperator, Revoke: o.operator != ""}
 	v.Backup, err = backup.Recover(ctx, o.dir, recovery, a.Now())
@@ -129,7 +132,7 @@ func (o *recoverOptions) run(ctx context.Context, a *cli.App, servers []string) 
 	}
 	if v.UsersRevoked {
 		a.Warn("the server may have missed a denial, so it will revoke all tokens and the certificates of " +
-			describeRevoked(v.Operator) + "; users must log in again")
+			describeRevoked(v.Operator) + "; repeat the latest denials and policy changes, and then let users log in again")
 	}
 	if len(members) == 0 {
 		return a.Printer().Resultf(v, "recovered %s without the log entries %v; backup saved in %s", v.DataDir, o.skip, v.Backup)
@@ -137,34 +140,53 @@ func (o *recoverOptions) run(ctx context.Context, a *cli.App, servers []string) 
 	return a.Printer().Resultf(v, "recovered %s with %d servers; backup saved in %s", v.DataDir, len(v.Servers), v.Backup)
 }
 
-// chooseOperator returns the name of the operator who repairs the cluster, or "" if none needs to keep a certificate.
-func (o *recoverOptions) chooseOperator(a *cli.App, cluster string) (string, error) {
-	operatorNamed := func(name string) pki.ID { return pki.ID{Cluster: cluster, Role: pki.RoleOperator, Name: name} }
-	if o.operator != "" {
-		id := operatorNamed(path.Base(o.operator))
-		if !slices.Contains([]string{id.Name, "operator/" + id.Name, id.String()}, o.operator) || id.Validate() != nil {
-			return "", render.Usagef("%q is not an operator of cluster %s", o.operator, cluster).
-				WithHint("nothing was changed; pass --operator NAME")
+// chooseOperator returns the operator who repairs the cluster. A name would not do, because it also
+// covers the certificate on a stolen laptop.
+func (o *recoverOptions) chooseOperator(a *cli.App, cluster string) (replica.Operator, error) {
+	if o.operator == "" && bootstrap.IsVolume(o.dir) {
+		return replica.Operator{}, nil
+	}
+	chain, err := o.readOperator(a)
+	var id pki.ID
+	if err == nil {
+		id, err = pki.CertID(chain[0])
+	}
+	if err == nil && (id.Role != pki.RoleOperator || id.Cluster != cluster) {
+		err = fmt.Errorf("%s is not an operator of cluster %s", id, cluster)
+	}
+	if err == nil {
+		revoked, readErr := pki.ReadRevocations(o.dir)
+		err = cmp.Or(readErr, revoked.Check(chain))
+	}
+	if err != nil {
+		return replica.Operator{}, render.Usagef("the server may have missed a denial, so only one operator stays trusted: %s", errs.From(err).Message).
+			WithHint("nothing was changed; copy the tls.crt that you use to this machine, and pass --operator FILE")
+	}
+	return replica.Operator{URI: id.String(), Cutoff: pki.Generation(chain[0])}, nil
+}
+
+// readOperator returns the chain in the file o.operator, or else that of the context.
+func (o *recoverOptions) readOperator(a *cli.App) ([]*x509.Certificate, error) {
+	path := o.operator
+	if path == "" {
+		c, err := a.Context()
+		if err != nil || c.Credentials == "" {
+			return nil, errors.New("none was given")
 		}
-		return id.Name, nil
+		path = filepath.Join(c.Credentials, pki.ChainFile)
 	}
-	if bootstrap.IsVolume(o.dir) {
-		return "", nil
+	data, err := fsutil.ReadText(path, fsutil.MaxTextBytes)
+	if err != nil {
+		return nil, err
 	}
-	if c, err := a.Context(); err == nil && c.Kubernetes == nil {
-		if src, err := cli.Credentials(c); err == nil && src.Credentials().ID == operatorNamed(src.Credentials().ID.Name) {
-			return src.Credentials().ID.Name, nil
-		}
-	}
-	return "", render.Usagef("the server may have missed a denial, so only one operator can keep their certificate").
-		WithHint("nothing was changed; name yourself with --operator NAME")
+	return pki.ParseChain(data)
 }
 
 func describeRevoked(operator string) string {
 	if operator == "" {
 		return "all users"
 	}
-	return "all users but operator/" + operator
+	return "all users but " + operator
 }
 
 // parseMembers returns a voter for each ID=ADDRESS.

@@ -1148,9 +1148,9 @@ type RaiseEpoch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The least value of MetaRow.restore_epoch.
 	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Set if writes may have been lost. It revokes all tokens, and all users'
-	// certificates but this operator's, who may be empty. Needs version 2.
-	RepairedBy    *string `protobuf:"bytes,2,opt,name=repaired_by,json=repairedBy,proto3,oneof" json:"repaired_by,omitempty"`
+	// Set if writes may have been lost: the next value of MetaRow.distrust,
+	// without its cutoff. It also revokes all tokens, and needs version 2.
+	Distrust      *Distrust `protobuf:"bytes,2,opt,name=distrust,proto3" json:"distrust,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1192,11 +1192,11 @@ func (x *RaiseEpoch) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *RaiseEpoch) GetRepairedBy() string {
-	if x != nil && x.RepairedBy != nil {
-		return *x.RepairedBy
+func (x *RaiseEpoch) GetDistrust() *Distrust {
+	if x != nil {
+		return x.Distrust
 	}
-	return ""
+	return nil
 }
 
 // PutServer registers a server process. It drops the stored results of the
@@ -3805,13 +3805,11 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"dedupe_key\x18\x02 \x01(\fR\tdedupeKey\x12#\n" +
 	"\rrestore_epoch\x18\x03 \x01(\x04R\frestoreEpoch\x127\n" +
 	"\bdistrust\x18\x04 \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\"\x06\n" +
-	"\x04Tick\"X\n" +
+	"\x04Tick\"[\n" +
 	"\n" +
 	"RaiseEpoch\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12$\n" +
-	"\vrepaired_by\x18\x02 \x01(\tH\x00R\n" +
-	"repairedBy\x88\x01\x01B\x0e\n" +
-	"\f_repaired_by\"\x8b\x01\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x127\n" +
+	"\bdistrust\x18\x02 \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\"\x8b\x01\n" +
 	"\tPutServer\x124\n" +
 	"\x06server\x18\x01 \x01(\v2\x1c.trivet.command.v1.ServerRowR\x06server\x121\n" +
 	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
@@ -4147,47 +4145,48 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	55, // 48: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
 	56, // 49: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
 	57, // 50: trivet.command.v1.InitCluster.distrust:type_name -> trivet.command.v1.Distrust
-	58, // 51: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	59, // 52: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	60, // 53: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	61, // 54: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	43, // 55: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	62, // 56: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	63, // 57: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	64, // 58: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	65, // 59: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	66, // 60: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	67, // 61: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 62: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	68, // 63: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	68, // 64: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	69, // 65: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	44, // 66: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
-	70, // 67: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	37, // 68: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	70, // 69: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	71, // 70: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	72, // 71: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	72, // 72: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	73, // 73: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	42, // 74: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
-	74, // 75: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	75, // 76: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	67, // 77: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	68, // 78: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	76, // 79: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	77, // 80: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	58, // 81: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	70, // 82: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	71, // 83: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	78, // 84: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	79, // 85: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	80, // 86: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	87, // [87:87] is the sub-list for method output_type
-	87, // [87:87] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	57, // 51: trivet.command.v1.RaiseEpoch.distrust:type_name -> trivet.command.v1.Distrust
+	58, // 52: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	59, // 53: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	60, // 54: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	61, // 55: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	43, // 56: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	62, // 57: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	63, // 58: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	64, // 59: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	65, // 60: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	66, // 61: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	67, // 62: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 63: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	68, // 64: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	68, // 65: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	69, // 66: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	44, // 67: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
+	70, // 68: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	37, // 69: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	70, // 70: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	71, // 71: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	72, // 72: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	72, // 73: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	73, // 74: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	42, // 75: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	74, // 76: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	75, // 77: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	67, // 78: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	68, // 79: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	76, // 80: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	77, // 81: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	58, // 82: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	70, // 83: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	71, // 84: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	78, // 85: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	79, // 86: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	80, // 87: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4248,7 +4247,6 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_SetNodePresence)(nil),
 		(*Command_ReportCounts)(nil),
 	}
-	file_trivet_command_v1_command_proto_msgTypes[5].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}
