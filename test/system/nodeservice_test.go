@@ -33,7 +33,8 @@ func TestNodeServicesSurviveRelayDeath(t *testing.T) {
 	env, dir := loginDebugUser(t, c), t.TempDir()
 	logs := startCLI(t, "logs", env, "debug", "logs", "-f", "root.debug", "--node", harness.NodeName)
 	trace := startCLI(t, "trace", env, "debug", "trace", "--node", harness.NodeName, "--event", "sched:sched_process_exec")
-	watch := startCLI(t, "watch", env, "module", "watch", "exec-snoop", "--filter", "arguments~^"+dir, "--columns", "arguments", "-o", "jsonl")
+	watch := startCLI(t, "watch", c.Env(harness.OperatorContext), "module", "watch", "exec-snoop",
+		"--filter", "arguments~^"+dir, "--columns", "arguments", "-o", "jsonl")
 	runs := 0
 	runProgram := func() string {
 		runs++

@@ -4,7 +4,7 @@
 // watch and scan a node's module rows and read its counters. The same connections serve
 // trivet.profile.v1.Profiler, under the same rules of access.
 //
-// The operator and debug roles read everything. Watches and scans are logged
+// The operator role reads everything, and the debug role all but command lines. Watches and scans are logged
 // with the caller's identity.
 //
 // # Observers

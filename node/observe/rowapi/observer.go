@@ -82,8 +82,10 @@ func selectObservable(columns rowset.Columns) rowset.Columns {
 // A call is the service's state for one RPC.
 type call struct {
 	*Service
-	// observer is nil if the caller may read everything.
+	// observer is nil if the caller may read all rows.
 	observer *observer
+	// isOperator is set for the one role that may read command lines.
+	isOperator bool
 	// release must be called when the RPC has ended.
 	release func()
 }
@@ -96,7 +98,7 @@ func (s *Service) beginCall(ctx context.Context, refusal error) (context.Context
 	}
 	peer := streamrpc.Caller(ctx)
 	if peer.ID.Role != pki.RoleClient {
-		return ctx, &call{Service: s, release: func() {}}, nil
+		return ctx, &call{Service: s, isOperator: peer.ID.Role == pki.RoleOperator, release: func() {}}, nil
 	}
 	ctx, end := context.WithCancelCause(ctx) // gRPC cancels the parent when the RPC ends
 	current, releaseView, err := s.cfg.HoldView(ctx, peer, end)

@@ -203,7 +203,7 @@ func (s *scan) readSeries(ctx context.Context, filter *rowfilter.Filter, visit f
 }
 
 func (s *scan) visitMatches(b rowset.Block, filter *rowfilter.Filter, visit func(rowset.Block) error) error {
-	b = s.observer.restrict(b)
+	b = s.restrict(b)
 	if b.Len == 0 {
 		return nil
 	}

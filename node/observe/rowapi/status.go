@@ -120,6 +120,9 @@ func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv
 // mergeSchemas returns the caller's columns of all stored versions of a module, newest first.
 func (c *call) mergeSchemas(module string) (rowset.Columns, error) {
 	schemas, err := c.cfg.Store.Schemas(module)
+	for i := range schemas {
+		schemas[i] = c.withoutArguments(schemas[i])
+	}
 	if c.observer != nil {
 		for i := range schemas {
 			schemas[i] = selectObservable(schemas[i])

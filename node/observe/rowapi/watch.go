@@ -151,7 +151,7 @@ func (w *watch) sendBlocks(blocks []rowset.Block, missed uint64) error {
 
 // sendRows sends the part of b that the call selects.
 func (w *watch) sendRows(b rowset.Block) error {
-	visible := w.observer.restrict(b)
+	visible := w.restrict(b)
 	if visible.Columns == nil {
 		return nil
 	}
