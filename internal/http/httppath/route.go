@@ -14,6 +14,11 @@ const (
 // AppendRoute appends the path of an HTTP request target to dst, with "{id}" for each segment
 // that is plainly an identifier. truncated says that the end of target is missing.
 func AppendRoute(dst, target []byte, truncated bool) []byte {
+	return AppendKnownRoute(dst, target, truncated, func([]byte) bool { return true })
+}
+
+// AppendKnownRoute is like [AppendRoute], but also hides the segments that are not known.
+func AppendKnownRoute(dst, target []byte, truncated bool, known func(segment []byte) bool) []byte {
 	path := target
 	for _, end := range [...]byte{'?', '#'} {
 		if i := bytes.IndexByte(path, end); i >= 0 {
@@ -39,18 +44,19 @@ func AppendRoute(dst, target []byte, truncated bool) []byte {
 			return append(dst, "…"...)
 		}
 		segment, _, _ = bytes.Cut(segment, []byte(";")) // as in ;jsessionid=
-		dst = appendSegment(dst, segment)
+		dst = appendSegment(dst, segment, known)
 	}
 	return dst
 }
 
 // appendSegment keeps the word after an identifier, as in {id}.json and {id}:cancel.
-func appendSegment(dst, segment []byte) []byte {
+func appendSegment(dst, segment []byte, known func([]byte) bool) []byte {
 	stem, suffix := segment, []byte(nil)
-	if i := bytes.LastIndexAny(segment, ".:"); i > 0 && isSuffix(segment[i+1:]) && !bytes.ContainsAny(segment, "@%") {
+	i := bytes.LastIndexAny(segment, ".:")
+	if i > 0 && isSuffix(segment[i+1:]) && known(segment[i+1:]) && !bytes.ContainsAny(segment, "@%") {
 		stem, suffix = segment[:i], segment[i:]
 	}
-	if len(segment) > maxSegment || isIdentifier(stem) {
+	if len(segment) > maxSegment || isIdentifier(stem) || !known(stem) {
 		return append(append(dst, "{id}"...), suffix...)
 	}
 	return append(dst, segment...)

@@ -4,11 +4,13 @@ package requests
 
 import (
 	"bytes"
+	"regexp"
 	"strconv"
 	"time"
 
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httppath"
+	"trivet/node/observe/requests/routeword"
 )
 
 // maxMethod is more than the length of any registered method.
@@ -216,8 +218,14 @@ func (t *Tracker) method(b []byte) string {
 	return t.intern(b)
 }
 
+// rpcPath matches /package.Service/Method, whose names come from a program. Connect and Twirp use it too.
+var rpcPath = regexp.MustCompile(`^(/twirp)?/([a-z]\w*\.)+[A-Z]\w*/[A-Z]\w*$`)
+
 func (t *Tracker) route(target []byte, truncated bool) string {
-	t.scratch = httppath.AppendRoute(t.scratch[:0], target, truncated)
+	if !truncated && len(target) <= maxRPCPath && bytes.IndexByte(target, '.') > 0 && rpcPath.Match(target) {
+		return t.intern(target)
+	}
+	t.scratch = httppath.AppendKnownRoute(t.scratch[:0], target, truncated, routeword.Known)
 	return t.intern(t.scratch)
 }
 

@@ -478,10 +478,13 @@ func (x *exchange) setGRPC() {
 	}
 }
 
+// maxRPCPath is more than the length of any method's full name.
+const maxRPCPath = 256
+
 // isGRPCPath matches /package.Service/Method.
 func isGRPCPath(path string) bool {
 	const nameBytes = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_./"
-	return len(path) <= 256 && strings.Count(path, "/") == 2 && path[0] == '/' && strings.Trim(path, nameBytes) == ""
+	return len(path) <= maxRPCPath && strings.Count(path, "/") == 2 && path[0] == '/' && strings.Trim(path, nameBytes) == ""
 }
 
 // grpcCodes are the names in https://grpc.io/docs/guides/status-codes.

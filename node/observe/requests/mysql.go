@@ -354,8 +354,11 @@ func applyMySQLError(x *exchange, code uint16) bool {
 		return false // MariaDB reports progress
 	}
 	x.fail(strconv.Itoa(int(code)))
-	if code == 1064 { // ER_PARSE_ERROR
-		x.Statement = cutAtValue(x.Statement)
+	switch code {
+	case 1064: // ER_PARSE_ERROR
+		x.forgetStatement()
+	case 1054: // ER_BAD_FIELD_ERROR
+		x.Statement = cutBeforeValues(x.Statement)
 	}
 	return true
 }

@@ -322,8 +322,11 @@ func failPostgres(x *exchange, fields []byte) {
 			break
 		}
 	}
-	if x.Status == "42601" { // syntax_error
-		x.Statement = cutAtValue(x.Statement)
+	switch x.Status {
+	case "42601": // syntax_error
+		x.forgetStatement()
+	case "42703": // undefined_column
+		x.Statement = cutBeforeValues(x.Statement)
 	}
 }
 

@@ -49,6 +49,9 @@ func appendSQL(dst, sql []byte, dialect sqlDialect, truncated bool) (out []byte,
 				return dst, ""
 			}
 		}
+		if verb == "SET" {
+			kind = r.classifySetting(kind, text)
+		}
 		var more bool
 		if out, more = r.appendToken(out, kind, text); !more {
 			return append(out, ellipsis...), verb
@@ -74,6 +77,21 @@ type sqlRedactor struct {
 	space bool
 	// truncated is set if the end of the input is missing.
 	truncated bool
+	// inValue is set from the "=" or TO of a SET to the end of that value.
+	inValue bool
+}
+
+// classifySetting returns the kind of a token of SET, whose values need no quotes or have those of a name.
+func (r *sqlRedactor) classifySetting(kind tokenKind, text []byte) tokenKind {
+	switch {
+	case text[0] == ';', text[0] == ',':
+		r.inValue = false
+	case text[0] == '=', !r.inValue && bytes.EqualFold(text, []byte("to")):
+		r.inValue = true
+	case r.inValue && kind == verbatim && (isNameByte(text[0]) || len(text) > 1):
+		return value
+	}
+	return kind
 }
 
 // appendToken appends a token that is not blank. more is false if the statement must be cut off here.
@@ -107,13 +125,20 @@ func (r *sqlRedactor) appendToken(out []byte, kind tokenKind, text []byte) (_ []
 	return out, kind != unterminated && kind != ambiguous
 }
 
-// cutAtValue shortens a result of [appendSQL] to its first "?". It is for statements that the
-// server could not parse, in which the extent of a literal is unknown.
-func cutAtValue(statement string) string {
-	if before, after, _ := strings.Cut(statement, "?"); strings.Trim(after, ")"+ellipsis) != "" {
-		return before + "?" + ellipsis
+// cutBeforeValues shortens a result of [appendSQL] to the names that precede its first condition, assignment or
+// parenthesis. It is for a statement with an unknown name, which may be a value with the wrong quotes or with none.
+func cutBeforeValues(statement string) string {
+	end := strings.IndexAny(statement, "=<>(?|")
+	if end < 0 {
+		end = len(statement)
 	}
-	return statement
+	if i := strings.Index(strings.ToLower(statement[:end]), " where "); i >= 0 {
+		end = min(end, i+1)
+	}
+	if end == len(statement) {
+		return statement
+	}
+	return statement[:end] + ellipsis
 }
 
 // appendValue appends "?" to the statement at out[start:], unless that continues a list.

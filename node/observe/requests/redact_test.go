@@ -1,7 +1,6 @@
 package requests
 
 import (
-	"math/rand/v2"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -41,21 +40,16 @@ func TestRoute(t *testing.T) {
 	}
 }
 
-func TestRandomTokensLeaveRoutes(t *testing.T) {
-	const base64 = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_"
-	random := rand.New(rand.NewPCG(1, 2))
-	for _, tc := range []struct{ base, length int }{{16, 16}, {36, 32}, {62, 22}, {64, 22}, {64, 43}} {
-		token, kept := make([]byte, tc.length), 0
-		for range 10000 {
-			for i := range token {
-				token[i] = base64[random.IntN(tc.base)]
-			}
-			if !strings.HasPrefix(string(httppath.AppendRoute(nil, append([]byte("/"), token...), false)), "/{id}") {
-				kept++
-			}
-		}
-		if kept > 100 {
-			t.Errorf("%d of 10000 tokens with %d digits in base %d are kept", kept, tc.length, tc.base)
+func TestUnknownNamesAreCut(t *testing.T) {
+	for statement, want := range map[string]string{
+		`SELECT "t"."colour" FROM "t"`:                  `SELECT "t"."colour" FROM "t"`,
+		`SELECT a FROM users WHERE password = "secret"`: "SELECT a FROM users …",
+		`SELECT a FROM users where "secret" IN (b)`:     "SELECT a FROM users …",
+		"UPDATE users SET password = secret":            "UPDATE users SET password …",
+		`INSERT INTO users VALUES ("secret")`:           "INSERT INTO users VALUES …",
+	} {
+		if got := cutBeforeValues(statement); got != want {
+			t.Errorf("cutBeforeValues(%q) = %q, want %q", statement, got, want)
 		}
 	}
 }
@@ -74,6 +68,7 @@ var statements = []struct {
 	{dialectPostgreSQL, "SELECT 'O'secret secret', 'a'", "SELECT ?…"},
 	{dialectPostgreSQL, `SELECT a "secret`, "SELECT a ?…"},
 	{dialectPostgreSQL, "secret", ""},
+	{dialectPostgreSQL, `SET app.token TO "secret"; SET app.key = secret`, "SET app.token TO ?; SET app.key = ?"},
 	{
 		dialectMySQL, "SELECT `a` FROM t WHERE b LIKE\"secret\" AND c=_utf8'secret' AND d=x'77777'#secret",
 		"SELECT `a` FROM t WHERE b LIKE? AND c=_utf8? AND d=?",

@@ -49,7 +49,7 @@ var sessions = map[string][]string{
 		"postgres COPY COPY t TO STDOUT -> ok",
 		"postgres SELECT SELECT repeat(?) FROM generate_series(?) -> ok",
 		"postgres LISTEN LISTEN c ; NOTIFY c, ? -> ok",
-		"postgres SELECT SELECT ?… -> error 42601",
+		"postgres SELECT SELECT … -> error 42601",
 	},
 	"psql-login": {"postgres connect -> error 3D000"},
 	"pgbench": {
@@ -80,11 +80,11 @@ var sessions = map[string][]string{
 		"mysql LOAD LOAD DATA LOCAL INFILE ? INTO TABLE t -> ok",
 		"mysql SELECT SELECT id, repeat(v, ?) FROM t -> ok",
 		"mysql SELECT SELECT ?; DELETE FROM t; SELECT v FROM t -> ok",
-		"mysql SELECT SELECT ?; SELECT missing -> error 1054",
+		"mysql SELECT SELECT … -> error 1054",
 	},
 	"mariadb-login": {"mysql connect -> error 1049"},
 	"mariadb-jdbc": {
-		"mysql SET set autocommit=?, sql_mode = concat(@@sql_mode,?) -> ok",
+		"mysql SET set autocommit=?, sql_mode = ?(@@?) -> ok",
 		"mysql SELECT SELECT @@max_allowed_packet,@@system_time_zone,@@time_zone,@@auto_increment_increment -> ok",
 		"mysql CREATE CREATE TEMPORARY TABLE t (id int PRIMARY KEY, v text) -> ok",
 		"mysql INSERT INSERT INTO t VALUES (?) -> ok",

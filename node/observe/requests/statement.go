@@ -24,6 +24,14 @@ func (t *Tracker) statement(sql []byte, dialect sqlDialect, truncated bool) stat
 	return statement{verb, t.intern(t.scratch)}
 }
 
+// forgetStatement keeps only the verb of a statement that the server has not understood. What looks like
+// a name in it may be a value with the wrong quotes, or with none.
+func (x *exchange) forgetStatement() {
+	if x.Statement != "" {
+		x.Statement = x.Operation + " " + ellipsis
+	}
+}
+
 // startsSQL reports whether b is the start of a statement or of a comment.
 func startsSQL(b []byte, dialect sqlDialect) bool {
 	var buf [128]byte
