@@ -98,7 +98,8 @@ func TestInvalidFlags(t *testing.T) {
 	for _, args := range []string{
 		"--mount=true", "--mount=false",
 		"--env A=1", "--env-file e --env =1", "--env-file e --env [", "--env-file e --env -", "--env-file e --env A,,B",
-		"--env-file .", "--env-file -", "--env-file doc.go", "--mount -", "--env-file none/e", "--mount .", "--mount doc.go", "--volume /a", "--mount m --volume a-",
+		"--env-file .", "--env-file -", "--env-file doc.go", "--mount -",
+		"--env-file none/e", "--mount .", "--mount doc.go", "--volume /a", "--mount m --volume a-",
 	} {
 		if o := parseFlags(t, strings.Fields(args)...); o.Validate(false) == nil {
 			t.Errorf("Validate(%s) succeeded", args)

@@ -53,6 +53,8 @@ type Spec struct {
 	// if their names do not tell which that is, all of its TCP ports.
 	Ports  []string
 	Filter client.HTTPFilter
+	// KeepAll is set if the caller saves the matches to a file, whose masked values the history must then keep.
+	KeepAll bool
 	// Catch holds the conditions. [Run] returns at its Limit.
 	client.Catch
 }
@@ -112,6 +114,9 @@ func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	run, err := inspector.NewRun(cfg.StateDir, store)
 	if err != nil {
 		return fmt.Errorf("prepare to save requests: %w", err)
+	}
+	if spec.KeepAll {
+		run.KeepEvicted()
 	}
 	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

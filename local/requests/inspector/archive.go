@@ -24,7 +24,7 @@ import (
 // the files that it has evicted from memory, so a busy process leaves room for the other processes.
 const (
 	maxAge          = 24 * time.Hour
-	maxArchiveFiles = 3 * capture.MaxExchanges
+	maxArchiveFiles = 4 * MaxSaved // a request may also have repeats and a replay
 	maxArchiveBytes = 4 * capture.MaxBytes
 )
 
@@ -132,10 +132,15 @@ func RemoveExpired(stateDir string) {
 }
 
 // newRunName returns a name that none of the files has.
-func newRunName(files []fs.FileInfo) string {
+func (a archive) newRunName() string {
+	var names []string
+	if dir, err := os.Open(string(a)); err == nil { // saving reports a lasting failure
+		names, _ = dir.Readdirnames(0)
+		_ = dir.Close()
+	}
 	for {
 		run := strings.ToLower(rand.Text()[:4])
-		if !slices.ContainsFunc(files, func(f fs.FileInfo) bool { return strings.HasPrefix(f.Name(), run) }) {
+		if !slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, run) }) {
 			return run
 		}
 	}

@@ -14,6 +14,9 @@ import (
 // maxName is the number of bytes examined of a field name. It keeps searches linear.
 const maxName = 128
 
+// siblingReach is the number of bytes around a value in which another field may name it.
+const siblingReach = 4 * maxName
+
 var (
 	// secretStems mark a credential anywhere in a name, and secretWords only as whole words.
 	secretStems = strings.Fields(`password passwd passphrase passcode secret token credential authorization authentication cookie signature
@@ -27,6 +30,8 @@ var (
 	formPattern   = regexp.MustCompile(`^[\w.%\[\]/?-]{1,256}=`)
 	// namingPattern matches an attribute that names the value in another attribute.
 	namingPattern = regexp.MustCompile(`\s(?i:name|id|key|property)=\\?["']?([\w.:\[\]-]+)`)
+	// namingMember is its counterpart in JSON.
+	namingMember = regexp.MustCompile(`"(?i:name|id|key|field)\\?"\s*:\s*\\?"([^"\\]+)`)
 )
 
 // isSecretName reports whether a field with this name usually holds a credential.
@@ -73,6 +78,8 @@ func findInField(f capture.Field) []span {
 		strings.HasSuffix(strings.ToLower(f.Name), "-key"),
 		strings.HasPrefix(f.Value, "Bearer ") && !f.Is("www-authenticate"):
 		return []span{{start: len(schemePattern.FindString(f.Value)), end: len(f.Value)}}
+	case f.Is("referer", "location"):
+		return findInURL(f.Value)
 	}
 	return findInText(f.Value)
 }
@@ -121,6 +128,10 @@ func findCredentials(s string, binary bool) (spans []span) {
 			found = findEscapedValue(s, i)
 		case '<':
 			found = findElementText(s, i)
+		case '-':
+			found = findPrivateKey(s, i)
+		case 'A', 'g', 'r', 's', 'w', 'x':
+			found = findIssuedToken(s, i)
 		case 'e':
 			if strings.HasPrefix(rest, "eyJ") { // a JSON Web Token, if it has three parts
 				end := len(s) - len(strings.TrimLeft(rest, tokenBytes))
@@ -182,7 +193,7 @@ func findJSONValue(s string, colon int) span {
 	value := strings.TrimLeft(s[colon+1:], whiteSpace)
 	start := len(s) - len(value)
 	switch {
-	case value == "" || !isSecretName(name):
+	case value == "" || (!isSecretName(name) && !isNamedBySibling(s, colon, name)):
 		return span{}
 	case nested && strings.HasPrefix(value, `\"`): // a document within a string
 		return span{start: start + 2, end: findNestedStringEnd(s, start+2)}
@@ -199,6 +210,18 @@ func findJSONValue(s string, colon int) span {
 		}
 	}
 	return span{}
+}
+
+// isNamedBySibling reports whether another member of the same object names the one whose colon is at
+// s[colon] as a credential, as in {"name": "password", "value": "..."}.
+func isNamedBySibling(s string, colon int, name string) bool {
+	if !strings.EqualFold(name, "value") {
+		return false
+	}
+	before := s[max(0, colon-siblingReach):colon]
+	after, _, _ := strings.Cut(s[colon:min(len(s), colon+siblingReach)], "}")
+	siblings := namingMember.FindAllStringSubmatch(before[strings.LastIndexAny(before, "{}")+1:]+after, -1)
+	return slices.ContainsFunc(siblings, func(match []string) bool { return isSecretName(match[1]) })
 }
 
 // findLiteralValue examines a member of GraphQL, YAML, JavaScript or Python whose colon is at
@@ -303,8 +326,7 @@ func findParameter(s string, equals int, isForm bool) span {
 // isSecretAttribute reports whether another attribute of the same tag names the one whose equals
 // sign is at s[equals] as a credential, as in <meta name="csrf-token" content="...">.
 func isSecretAttribute(s string, equals int) bool {
-	const reach = 4 * maxName // keeps the search linear
-	before := s[max(0, equals-reach):equals]
+	before := s[max(0, equals-siblingReach):equals]
 	if !strings.HasSuffix(before, "value") && !strings.HasSuffix(before, "content") {
 		return false
 	}
@@ -312,7 +334,7 @@ func isSecretAttribute(s string, equals int) bool {
 	if open < 0 || before[open] != '<' {
 		return false
 	}
-	after, _, _ := strings.Cut(s[equals:min(len(s), equals+reach)], ">")
+	after, _, _ := strings.Cut(s[equals:min(len(s), equals+siblingReach)], ">")
 	return slices.ContainsFunc(namingPattern.FindAllStringSubmatch(before[open:]+after, -1), func(match []string) bool {
 		// Rails and Spring also publish the names under which they expect the token.
 		return isSecretName(match[1]) && !strings.HasSuffix(match[1], "-param") && !strings.HasSuffix(match[1], "_header")

@@ -4,6 +4,9 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"golang.org/x/net/html/charset"
+	"golang.org/x/text/encoding"
+
 	"trivet/client/capture"
 	"trivet/internal/http/httpbody"
 )
@@ -25,4 +28,28 @@ func trimPartialRune(s string) string {
 		}
 	}
 	return s
+}
+
+// findCharset returns the encoding in which a browser would read a body, or nil for UTF-8 and for binary data.
+func findCharset(body, contentType string) encoding.Encoding {
+	const examinedBytes = 1024
+	if kind := strings.ToLower(contentType); !strings.HasPrefix(kind, "text/") && !strings.Contains(kind, "charset") {
+		return nil
+	}
+	start := body[:min(len(body), examinedBytes)]
+	if utf8.ValidString(body) {
+		start = "é" + start // or else undeclared text that starts in ASCII would count as Windows-1252
+	}
+	if found, name, _ := charset.DetermineEncoding([]byte(start), contentType); name != "utf-8" {
+		return found
+	}
+	return nil
+}
+
+// ToUTF8 returns a part of m's body in UTF-8, if that is text in another encoding.
+func (m Message) ToUTF8(part string) string {
+	if found := findCharset(part, m.Header.Get("content-type")); found != nil {
+		part, _ = found.NewDecoder().String(part) // it replaces what is invalid
+	}
+	return part
 }

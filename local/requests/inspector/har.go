@@ -11,7 +11,9 @@ import (
 	"net/url"
 	"strings"
 	"time"
+	"unicode/utf8"
 
+	"golang.org/x/text/encoding/charmap"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client/capture"
@@ -26,10 +28,13 @@ type object = map[string]any
 // maxHAR is the size in bytes of an export, which decompression can make far larger than the capture.
 const maxHAR = 2 * capture.MaxBytes
 
+// harComment tells whoever opens a file what it holds.
+const harComment = "This file has the data of real callers. Only the credentials that trivet recognized are masked."
+
 // EncodeHAR builds a HAR 1.2 file from the results of [History.HAREntry]. The file's comment counts
 // the entries that were evicted meanwhile. It fails if that leaves none.
 func EncodeHAR(results iter.Seq2[json.RawMessage, error]) ([]byte, error) {
-	entries, size, comment := []json.RawMessage{}, 0, "Credentials are masked."
+	entries, size, comment := []json.RawMessage{}, 0, harComment
 	var missing []error
 	for entry, err := range results {
 		size += len(entry)
@@ -75,19 +80,24 @@ type harSource struct {
 	MaskedBinary bool `json:"maskedBinary,omitempty"`
 	// PartialResponse is set if the entry lacks some of the response's body.
 	PartialResponse bool `json:"partialResponse,omitempty"`
+	// WholeTarget is set if the URL is the request's target itself, such as "*" or a URL for a proxy.
+	WholeTarget bool `json:"wholeTarget,omitempty"`
+	// Latin1 is set if each character of the URL, the headers and the trailers stands for one byte.
+	Latin1 bool `json:"latin1,omitempty"`
 	// Repeats is as in [Request].
-	Repeats []harRepeat `json:"repeats,omitempty"`
+	Repeats harList[harRepeat] `json:"repeats,omitempty"`
 }
 
 func encodeHAREntry(id string, e *capture.Exchange, repeats ...harRepeat) (json.RawMessage, error) {
 	r, phases := maskRequest(e), splitPhases(e.Timing)
+	widened := widenHeads(r)
 	_, query, _ := strings.Cut(r.target, "?")
 	request := harMessage(e, &e.Request, r.maskedMessage)
 	request["method"], request["url"], request["queryString"] = e.Method, harURL(r), harPairs(parsePairs(query))
 	if r.body != "" {
 		request["postData"] = harBody(r.maskedMessage, "_encoding") // HAR defines none for requests
 	}
-	masked := r.maskMessage(&e.Response)
+	masked := r.response
 	response, content := harMessage(e, &e.Response, masked), harBody(masked, "encoding")
 	content["size"] = len(masked.body)
 	response["status"], response["statusText"] = e.Status, http.StatusText(e.Status)
@@ -96,6 +106,7 @@ func encodeHAREntry(id string, e *capture.Exchange, repeats ...harRepeat) (json.
 	source := harSource{
 		Version: harSourceVersion, ID: id, Namespace: e.Namespace, Workload: e.Workload, Port: e.Port, Repeats: repeats,
 		MaskedBinary: r.binary && r.bodyMasked, PartialResponse: isPartial(&e.Response, masked),
+		WholeTarget: !strings.HasPrefix(r.target, "/"), Latin1: widened,
 	}
 	switch err := checkReplayable(e); {
 	case err != nil:
@@ -118,26 +129,36 @@ func encodeHAREntry(id string, e *capture.Exchange, repeats ...harRepeat) (json.
 	return out.Bytes(), err
 }
 
-// harURL returns a valid absolute URL, even if the caller sent a malformed one.
+// harURL returns the URL of a request. As in a browser's export, the target is not escaped again, so that
+// a replay sends what the file shows.
 func harURL(r *maskedRequest) string {
-	var target strings.Builder
-	for i, c := range []byte(r.target) {
-		_, err := url.PathUnescape(r.target[i:min(len(r.target), i+3)])
-		startsEscape := c == '%' && err == nil
-		if startsEscape || strings.IndexByte(tokenBytes+"~!$&'()*+,;=:@/?", c) >= 0 {
-			target.WriteByte(c)
-		} else {
-			fmt.Fprintf(&target, "%%%02X", c)
-		}
-	}
-	if u, err := url.Parse(target.String()); err == nil && u.Scheme == "http" && u.Host != "" {
-		return target.String()
+	if !strings.HasPrefix(r.target, "/") {
+		return r.target
 	}
 	host := ""
 	if u, err := url.Parse("http://" + r.header.Get("host")); err == nil {
 		host = u.Host
 	}
-	return "http://" + cmp.Or(host, "localhost") + "/" + strings.TrimPrefix(target.String(), "/")
+	return "http://" + cmp.Or(host, "localhost") + r.target
+}
+
+// convertHeads applies convert to each text of an exchange, apart from the bodies. It changes no slice in place.
+func convertHeads(convert func(string) string, target *string, lists ...*capture.Fields) {
+	*target = convert(*target)
+	for _, fields := range lists {
+		*fields = render.Map(*fields, func(f capture.Field) capture.Field { return capture.Field{Name: f.Name, Value: convert(f.Value)} })
+	}
+}
+
+// widenHeads turns each byte of the heads into a character if any of them is not UTF-8, which JSON
+// cannot hold. It reports whether it has.
+func widenHeads(r *maskedRequest) bool {
+	lists, valid := []*capture.Fields{&r.header, &r.trailer, &r.response.header, &r.response.trailer}, true
+	convertHeads(func(s string) string { valid = valid && utf8.ValidString(s); return s }, &r.target, lists...)
+	if !valid {
+		convertHeads(func(s string) string { s, _ = charmap.ISO8859_1.NewDecoder().String(s); return s }, &r.target, lists...)
+	}
+	return !valid
 }
 
 func harMessage(e *capture.Exchange, raw *capture.Message, m maskedMessage) object {

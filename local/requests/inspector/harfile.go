@@ -11,6 +11,9 @@ import (
 	"trivet/internal/output/render"
 )
 
+// MaxSaved is the number of requests in a [HARFile]. The history must keep them all, for their masked values.
+const MaxSaved = 5000
+
 // harEnd follows the last entry of a [HARFile].
 const harEnd = "]}}\n"
 
@@ -52,10 +55,12 @@ func (f *HARFile) Add(id string) error {
 	case err != nil:
 	case f.end+int64(len(entry)) > maxHAR:
 		err = fmt.Errorf("the file would exceed %d MiB", maxHAR>>20)
+	case f.Count == MaxSaved:
+		err = fmt.Errorf("a file holds at most %d requests", MaxSaved)
 	case f.Count == 0:
 		const start = `{"log": {"version": "1.2", "creator": {"name": "trivet", "version": %q}, ` +
-			`"comment": "Credentials are masked.", "pages": [], "entries": [`
-		text = fmt.Appendf(nil, start+"\n%s"+harEnd, build.Version, entry)
+			`"comment": %q, "pages": [], "entries": [`
+		text = fmt.Appendf(nil, start+"\n%s"+harEnd, build.Version, harComment, entry)
 		err = outfile.Write(nil, f.path, bytes.NewReader(text), 0o600)
 	default:
 		text = fmt.Appendf(nil, ",%s"+harEnd, entry)

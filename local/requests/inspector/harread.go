@@ -4,25 +4,22 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"mime"
 	"mime/multipart"
 	"net/http"
 	"net/url"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"golang.org/x/text/encoding/charmap"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
-	"trivet/internal/format"
 )
 
 // A harEntry has the members of an entry that a replay needs. Their names match without regard to case.
@@ -34,14 +31,17 @@ type harEntry struct {
 	Source *harSource `json:"_trivet"`
 	// ResourceType is Chromium's name for the purpose of the request.
 	ResourceType string `json:"_resourceType"`
+
+	// garbled is set if decoding has replaced bytes that are not UTF-8.
+	garbled bool
 }
 
 // A harHalf is a request or a response.
 type harHalf struct {
 	Method, URL, HTTPVersion string
 	Status                   int
-	Headers, Cookies         capture.Fields
-	Trailers                 capture.Fields `json:"_trailers"`
+	Headers, Cookies         harList[capture.Field]
+	Trailers                 harList[capture.Field] `json:"_trailers"`
 	BodySize                 int64
 	PostData, Content        harContent
 }
@@ -50,123 +50,92 @@ type harContent struct {
 	MimeType, Text, Encoding string
 	RequestEncoding          string `json:"_encoding"`
 	Size                     int64
-	Params                   []struct{ Name, Value, FileName string }
+	Params                   harList[struct{ Name, Value, FileName string }]
 }
 
 var (
 	// assetPattern matches the resource types and media types of static files.
-	assetPattern = regexp.MustCompile(`^(script|stylesheet|image|font|media|manifest|video|audio)\b|^\w+/(x-)?(css|javascript|font|wasm)`)
-	// urlPattern separates the host and the target, which url.Parse would reject or escape differently.
-	urlPattern = regexp.MustCompile(`^(?i:https?)://(?:[^/?#]*@)?([^/?#]*)/?([^#]*)`)
+	assetPattern = regexp.MustCompile(
+		`^(script|style(sheet)?|image|font|media|manifest|video|audio)\b|^\w+/(x-)?(css|javascript|font|wasm)`)
+	// assetURL matches their URLs. The type of one that is missing is that of the error page.
+	assetURL = regexp.MustCompile(
+		`(?i)^[^?#]*//[^?#]*/[^?#]*\.(avif|css|gif|ico|jpe?g|m?js|map|png|svg|ttf|webmanifest|webp|woff2?)($|[?#])`)
+	// urlPattern separates the host, the target and the fragment, which url.Parse would reject or escape differently.
+	urlPattern = regexp.MustCompile(`^(?i:https?)://(?:[^/?#]*@)?([^/?#]*)/?([^#]*)(.*)`)
 )
 
-func readHAR(path string) ([]harEntry, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	const limit = 2 * maxHAR // browsers include every image
-	data, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err != nil {
-		return nil, err
-	}
-	if len(data) > limit {
-		return nil, fmt.Errorf("it exceeds %d MiB", limit>>20)
-	}
-	return parseHAR(data)
-}
-
-func parseHAR(data []byte) ([]harEntry, error) {
-	var file struct{ Log struct{ Entries []harEntry } }
-	err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\ufeff")), &file)
-	// A newer version explains a member of another type.
-	for _, entry := range file.Log.Entries {
-		if entry.Source != nil && entry.Source.Version > harSourceVersion {
-			return nil, format.Check("it", entry.Source.Version, harSourceVersion)
-		}
-	}
-	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
-		return nil, fmt.Errorf("it is not a valid HAR file: line %d: %w", 1+bytes.Count(data[:syntax.Offset], []byte("\n")), err)
-	}
-	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		place := cmp.Or(mismatch.Field, "place of an object")
-		return nil, fmt.Errorf("it is not a valid HAR file: unexpected %s in %s", mismatch.Value, place)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if file.Log.Entries == nil {
-		return nil, errors.New("it is not a HAR file: log.entries is missing")
-	}
-	return file.Log.Entries, nil
-}
-
-func (c harContent) decode() ([]byte, error) {
+// decode returns the bytes of a body. A browser has turned text into UTF-8, which isTranscoded says.
+func (c harContent) decode(isTranscoded bool, header harList[capture.Field]) ([]byte, error) {
 	if cmp.Or(c.Encoding, c.RequestEncoding) == "base64" {
 		return base64.StdEncoding.DecodeString(c.Text)
+	}
+	if charset := findCharset(c.Text, cmp.Or(capture.Fields(header).Get("content-type"), c.MimeType)); isTranscoded && charset != nil {
+		return charset.NewEncoder().Bytes([]byte(c.Text))
 	}
 	return []byte(c.Text), nil
 }
 
-// toExchange returns the entry as it was recorded, or an error if it is damaged.
+// check returns an error unless h is a request at all.
+func (h harEntry) check() error {
+	switch isWhole := h.Source != nil && h.Source.WholeTarget; {
+	case h.Request.Method == "" || (!isWhole && !strings.Contains(h.Request.URL, ":")):
+		return errors.New("it lacks a method or an absolute URL")
+	case h.Source != nil && (h.Source.Port < 0 || h.Source.Port > 0xffff):
+		return errors.New("its port is invalid")
+	}
+	return nil
+}
+
+// toExchange returns the entry as it was recorded. If that is damaged, it also returns an error.
 func (h harEntry) toExchange() (*capture.Exchange, error) {
 	in, out := h.Request, h.Response
-	if in.Method == "" || !strings.Contains(in.URL, ":") {
-		return nil, errors.New("it lacks a method or an absolute URL")
-	}
-	if h.Source != nil && (h.Source.Port < 0 || h.Source.Port > 0xffff) {
-		return nil, errors.New("its port is invalid")
-	}
-	body, err := in.PostData.decode()
-	if err != nil {
-		return nil, fmt.Errorf("a body is damaged: %w", err)
-	}
-	content, err := out.Content.decode()
-	if err != nil {
-		return nil, fmt.Errorf("a body is damaged: %w", err)
-	}
+	body, bodyErr := in.PostData.decode(h.Source == nil, in.Headers)
+	content, contentErr := out.Content.decode(h.Source == nil, out.Headers)
 	e := &capture.Exchange{
 		Proto: "HTTP/1.1", Method: in.Method, Target: in.URL, Status: max(out.Status, 0), Done: true,
-		Request: capture.Message{Header: in.Headers, Trailer: in.Trailers, Body: body, Complete: true},
+		Request: capture.Message{Header: capture.Fields(in.Headers), Trailer: capture.Fields(in.Trailers), Body: body, Complete: true},
 		// HAR has the bodies without their codings.
 		Response: capture.Message{
-			Header:   out.Headers.Without("content-encoding", "transfer-encoding"),
-			Trailer:  out.Trailers,
+			Header:   capture.Fields(out.Headers).Without("content-encoding", "transfer-encoding"),
+			Trailer:  capture.Fields(out.Trailers),
 			Body:     content,
 			Complete: out.Status > 0,
 		},
 	}
 	e.Start, _ = time.Parse(time.RFC3339, h.StartedDateTime) // it is only displayed
 	e.Total = time.Duration(h.Time * float64(time.Millisecond))
+	switch err := cmp.Or(bodyErr, contentErr); {
+	case err != nil:
+		return e, fmt.Errorf("a body is damaged: %w", err)
+	case h.garbled:
+		return e, errs.Errorf(codes.DataLoss, "its text is not UTF-8").WithHint("save the file as UTF-8")
+	}
 	return e, nil
 }
 
-// toRequest prepares e, the result of toExchange, for a replay. name labels it. A request that cannot
-// be sent can still be shown, and has the reason in Err.
-func (h harEntry) toRequest(name string, e *capture.Exchange) *Request {
-	r := &Request{replay: replayRequest{ID: name, Exchange: e}}
-	var host string
-	if parts := urlPattern.FindStringSubmatch(h.Request.URL); parts != nil {
-		host = parts[1]
-		e.Target = "/" + parts[2]
-	} else {
+// toRequest prepares h for a replay. name labels it. A request that cannot be sent can still be shown,
+// and has the reason in Err.
+func (h harEntry) toRequest(name string) *Request {
+	e, damage := h.toExchange()
+	r := &Request{replay: replayRequest{ID: name, Exchange: e}, Damaged: damage != nil}
+	switch parts := urlPattern.FindStringSubmatch(h.Request.URL); {
+	case h.Source != nil && h.Source.WholeTarget:
+		r.Err = h.adaptOwn(e)
+	case parts == nil:
+		r.Asset = h.Source == nil // a browser gets it without a server, as for data: or an extension
 		r.Err = notReplayablef("the URL is not for HTTP")
+	case h.Source != nil:
+		e.Target = "/" + parts[2] + parts[3] // a caller can send what a browser would take for a fragment
+		r.Err = h.adaptOwn(e)
+	default:
+		e.Target, r.Host, r.Asset = "/"+parts[2], parts[1], h.isAsset()
+		r.Err = h.adaptForeign(e, r.Host)
 	}
-	if e.Request.Header.Get("host") == "" {
-		e.Request.Header = append(capture.Fields{{Name: "Host", Value: host}}, e.Request.Header.Without("host")...)
-	}
-	if h.Source != nil {
-		r.Err = cmp.Or(r.Err, h.adaptOwn(e))
-	} else {
-		r.Host = host
-		r.Asset = h.isAsset()
-		r.Err = cmp.Or(r.Err, h.adaptForeign(e))
-	}
+	r.Err = cmp.Or(damage, r.Err)
 	e.Request.Size = int64(len(e.Request.Body))
 	e.Response.Size = int64(len(e.Response.Body))
 	r.Detail = describe(name, e, h.Source != nil) // our own entries are masked already
-	if h.lacksResponseBody(len(e.Response.Body)) {
+	if damage != nil || h.lacksResponseBody(len(e.Response.Body)) {
 		r.Response.Partial = true
 		r.Response.Notes = append(r.Response.Notes, "The file lacks some or all of the body.")
 	}
@@ -190,7 +159,9 @@ func (h harEntry) isAsset() bool {
 	if h.ResourceType == "xhr" || h.ResourceType == "fetch" {
 		return false // a call of an API, whatever it returns
 	}
-	return assetPattern.MatchString(h.ResourceType) || assetPattern.MatchString(h.Response.Content.MimeType)
+	purpose := cmp.Or(h.ResourceType, capture.Fields(h.Request.Headers).Get("sec-fetch-dest")) // Firefox has only the header
+	hasAssetURL := h.Request.Method == http.MethodGet && purpose != "document" && assetURL.MatchString(h.Request.URL)
+	return hasAssetURL || assetPattern.MatchString(purpose) || assetPattern.MatchString(h.Response.Content.MimeType)
 }
 
 // adaptOwn completes a request that trivet wrote. An error says why it cannot be sent.
@@ -198,6 +169,9 @@ func (h harEntry) adaptOwn(e *capture.Exchange) error {
 	e.Namespace, e.Workload, e.Port = h.Source.Namespace, h.Source.Workload, h.Source.Port
 	if slices.Contains([]string{capture.HTTP2, "HTTP/1.0"}, h.Request.HTTPVersion) {
 		e.Proto = h.Request.HTTPVersion
+	}
+	if h.Source.Latin1 {
+		convertHeads(narrow, &e.Target, &e.Request.Header, &e.Request.Trailer, &e.Response.Header, &e.Response.Trailer)
 	}
 	// The compressed body is out of date if somebody has edited the text.
 	encoded := capture.Message{Header: e.Request.Header, Body: h.Source.EncodedBody}
@@ -212,10 +186,18 @@ func (h harEntry) adaptOwn(e *capture.Exchange) error {
 	return nil
 }
 
+// narrow undoes [widenHeads]. A text to which somebody has added other characters stays UTF-8.
+func narrow(s string) string {
+	if raw, err := charmap.ISO8859_1.NewEncoder().String(s); err == nil {
+		return raw
+	}
+	return s
+}
+
 // adaptForeign turns a browser's request into one for a local server, which has neither TLS nor
 // the browser's cache. An error says why it cannot be sent.
-func (h harEntry) adaptForeign(e *capture.Exchange) error {
-	header := e.Request.Header
+func (h harEntry) adaptForeign(e *capture.Exchange, host string) error {
+	header := withHost(e.Request.Header, host)
 	post := h.Request.PostData
 	cookies := h.listCookies(header)
 	isPseudo := func(f capture.Field) bool { return strings.HasPrefix(f.Name, ":") }
@@ -247,6 +229,14 @@ func (h harEntry) adaptForeign(e *capture.Exchange) error {
 			WithHint("catch the request with 'trivet catch --save'; if you have edited the body, remove its Content-Length")
 	}
 	return nil
+}
+
+// withHost returns header with a Host field, which HTTP/2 and some exports lack.
+func withHost(header capture.Fields, host string) capture.Fields {
+	if header.Get("host") != "" {
+		return header
+	}
+	return append(capture.Fields{{Name: "Host", Value: host}}, header.Without("host")...)
 }
 
 // listCookies returns the values of the Cookie fields in header, or else the cookies that the entry lists.

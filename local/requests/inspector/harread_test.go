@@ -21,7 +21,7 @@ func FuzzHAR(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		entries, _ := parseHAR(data)
 		for _, entry := range entries {
-			r, err := h.loadEntry(entry, "a.har#1", nil, "")
+			r, err := h.loadEntry(*entry, "a.har#1", nil, "")
 			if err != nil || r.Err != nil {
 				continue
 			}
@@ -29,7 +29,7 @@ func FuzzHAR(f *testing.F) {
 			sent := encodeHTTP1(e)
 			head, _, _ := bytes.Cut(sent, []byte("\r\n\r\n"))
 			// Only Content-Length is added.
-			if Placeholder.Match(sent) || e.Target[0] != '/' || bytes.Count(head, []byte("\n")) > len(e.Request.Header)+1 {
+			if Placeholder.Match(sent) || (e.Target[0] != '/' && entry.Source == nil) || bytes.Count(head, []byte("\n")) > len(e.Request.Header)+1 {
 				t.Errorf("the request would be %q", sent)
 			}
 		}

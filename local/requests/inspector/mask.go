@@ -2,8 +2,10 @@ package inspector
 
 import (
 	"cmp"
+	"encoding/base64"
 	"encoding/json"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,18 +38,49 @@ type masker struct {
 	replaced bool           // set once a credential has been masked
 	numbers  map[secret]int // from 1
 	echoes   []string       // the spellings of the first credentials that have at least minEcho bytes
-	echoed   int            // the number of credentials in echoes
+	// known has the credentials that are masked wherever they recur. A short one must be the whole value of a field.
+	known map[string]bool
 }
 
-// addEchoes records a credential as it is, and as a URL or JSON encoder would repeat it.
-func (m *masker) addEchoes(value string) {
-	m.echoed++
+// shortToken matches a credential below minEcho that is still unlikely to equal a header's value by chance.
+var shortToken = regexp.MustCompile(`^(?:[[:alpha:]]+\d|\d+[[:alpha:]])[[:alnum:]]{2,}$`)
+
+// learn records a credential as it is, and as a URL or JSON encoder would repeat it.
+func (m *masker) learn(value string) {
+	isDistinct := len(value) >= minEcho || shortToken.MatchString(strings.Trim(value, `"`))
+	if !isDistinct || m.known[value] || len(m.known) >= maxEchoes {
+		return
+	}
+	if m.known == nil {
+		m.known = map[string]bool{}
+	}
+	m.known[value] = true
 	quoted, _ := json.Marshal(value)
 	inJSON := string(quoted[1 : len(quoted)-1])
 	unescaped := string(http1.AppendUnescaped(nil, []byte(value)))
 	for _, echo := range []string{value, unescaped, url.QueryEscape(value), inJSON, strings.ReplaceAll(inJSON, "/", `\/`)} {
 		if len(echo) >= minEcho && echo != placeholderPrefix && !slices.Contains(m.echoes, echo) {
 			m.echoes = append(m.echoes, echo)
+		}
+	}
+	m.learn(strings.Trim(value, `"`)) // a cookie may have quotes
+}
+
+func (m *masker) learnSpans(s string, spans []span) {
+	for _, sp := range spans {
+		m.learn(s[sp.start:sp.end])
+	}
+}
+
+// learnHeads records the credentials of e that are outside its bodies.
+func (m *masker) learnHeads(target string, e *capture.Exchange) {
+	m.learnSpans(target, findInURL(target))
+	for _, f := range slices.Concat(e.Request.Header, e.Request.Trailer, e.Response.Header, e.Response.Trailer) {
+		m.learnSpans(f.Value, findInField(f))
+		if encoded, ok := strings.CutPrefix(f.Value, "Basic "); ok {
+			pair, _ := base64.StdEncoding.DecodeString(encoded)
+			_, password, _ := strings.Cut(string(pair), ":")
+			m.learn(password)
 		}
 	}
 }
@@ -58,9 +91,6 @@ func (m *masker) assignPlaceholder(s secret) string {
 	}
 	if m.numbers[s] == 0 {
 		m.numbers[s] = len(m.numbers) + 1
-		if len(s.value) >= minEcho && m.echoed < maxEchoes {
-			m.addEchoes(s.value)
-		}
 	}
 	text := placeholderPrefix + strconv.Itoa(m.numbers[s]) + "*"
 	if s.bare {
@@ -93,24 +123,18 @@ func (m *masker) replace(s string, spans []span, with func(secret) string) strin
 	return out.String() + s[done:]
 }
 
-func (m *masker) maskText(s string) string { return m.replace(s, findInText(s), m.assignPlaceholder) }
-
-// maskTarget also masks the credentials of header where target repeats them.
-func (m *masker) maskTarget(target string, header capture.Fields) string {
-	m.maskText(target) // its credentials get the first numbers
-	m.maskFields(header)
-	return m.maskText(target)
-}
-
-// maskBinary keeps the length of s, on which binary formats depend.
-func (m *masker) maskBinary(s string) string {
-	return m.replace(s, findCredentials(s, true), func(s secret) string { return strings.Repeat("*", len(s.value)) })
+func (m *masker) maskTarget(target string) string {
+	return m.replace(target, findInURL(target), m.assignPlaceholder)
 }
 
 func (m *masker) maskFields(fields capture.Fields) capture.Fields {
 	out := slices.Clone(fields)
 	for i, f := range out {
-		out[i].Value = m.replace(f.Value, findInField(f), m.assignPlaceholder)
+		spans := findInField(f)
+		if m.known[f.Value] {
+			spans = append(spans, span{end: len(f.Value)})
+		}
+		out[i].Value = m.replace(f.Value, spans, m.assignPlaceholder)
 	}
 	return out
 }
@@ -127,36 +151,64 @@ type maskedMessage struct {
 	undecoded error
 }
 
-func (m *masker) maskMessage(msg *capture.Message) maskedMessage {
-	out := maskedMessage{header: m.maskFields(msg.Header)}
+// A scannedMessage is a message whose body has been decoded and searched.
+type scannedMessage struct {
+	maskedMessage
+	spans []span
+}
+
+// scan decodes msg, and learns the credentials in its body. allText says that any text in protobuf may be one.
+func (m *masker) scan(msg *capture.Message, allText bool) scannedMessage {
 	body, err := decodeMessage(msg)
-	out.body, out.undecoded = string(body), err
+	out := scannedMessage{maskedMessage: maskedMessage{header: msg.Header, trailer: msg.Trailer, body: string(body), undecoded: err}}
+	text := out.body
 	if err != nil || !msg.Complete || msg.Size > capture.MaxBody {
-		out.body = trimPartialRune(out.body)
+		text = trimPartialRune(text)
 	}
-	out.binary = !isText(out.body)
-	if out.binary {
-		out.body = m.maskBinary(string(body))
-	} else {
-		out.body = m.maskText(out.body)
+	out.binary = !isText(text) || allText
+	if !out.binary {
+		out.body = text
 	}
-	out.bodyMasked = !strings.HasPrefix(string(body), out.body)
-	out.trailer = m.maskFields(msg.Trailer)
+	if m.reveal {
+		return out
+	}
+	out.spans = findCredentials(out.body, out.binary)
+	if allText {
+		out.spans = append(out.spans, findProtoTexts(msg.Header, body)...)
+	}
+	m.learnSpans(out.body, out.spans)
 	return out
 }
 
-// A maskedRequest is the request of an exchange, with the masker for its response.
+func (m *masker) maskMessage(in scannedMessage) maskedMessage {
+	out, with := in.maskedMessage, m.assignPlaceholder
+	if in.binary { // binary formats depend on lengths
+		with = func(s secret) string { return strings.Repeat("*", len(s.value)) }
+	}
+	out.header = m.maskFields(in.header)
+	out.body = m.replace(in.body, in.spans, with)
+	out.bodyMasked = out.body != in.body
+	out.trailer = m.maskFields(in.trailer)
+	return out
+}
+
+// A maskedRequest is the request of an exchange, with its response.
 type maskedRequest struct {
 	masker
 	maskedMessage
-	target string
+	target   string
+	response maskedMessage
 }
 
 func maskRequest(e *capture.Exchange) *maskedRequest { return prepareRequest(e, false) }
 
+// prepareRequest searches all of e before it masks any part, because a credential may recur before its name.
 func prepareRequest(e *capture.Exchange, reveal bool) *maskedRequest {
 	r := &maskedRequest{masker: masker{reveal: reveal}}
-	r.target = r.maskTarget(e.Target, e.Request.Header)
-	r.maskedMessage = r.maskMessage(&e.Request)
+	r.learnHeads(e.Target, e)
+	request, response := r.scan(&e.Request, isProtoLogin(e)), r.scan(&e.Response, false)
+	r.target = r.maskTarget(e.Target)
+	r.maskedMessage = r.maskMessage(request)
+	r.response = r.maskMessage(response)
 	return r
 }

@@ -38,6 +38,12 @@ var (
 	unmarker = strings.NewReplacer("«", "", "»", "")
 )
 
+func (m *masker) maskText(s string) string {
+	spans := findInText(s)
+	m.learnSpans(s, spans)
+	return m.replace(s, spans, m.assignPlaceholder)
+}
+
 func checkMasked(t *testing.T, got, text string) {
 	t.Helper()
 	if marked.ReplaceAllString(got, "#") != marked.ReplaceAllString(text, "#") {
@@ -48,6 +54,16 @@ func checkMasked(t *testing.T, got, text string) {
 func TestMaskText(t *testing.T) {
 	for _, text := range maskedTexts {
 		checkMasked(t, new(masker).maskText(unmarker.Replace(text)), text)
+	}
+}
+
+func TestMaskTarget(t *testing.T) {
+	for _, target := range []string{
+		"/invite/«abcdefghijklmnop»/accept", "/reset/MQ/«c1x2-0a9f8e7d»/?a=1", "/f/«0123456789abcdef0123456789abcdef»", "/share/«aB3dE5gH»",
+		"/orders/6f1c2a34-9b1d-4c3e-8a7f-0123456789ab", "/password/reset-confirm", "/tokens/123456789", "/hooks/githubEvents",
+		"/auth.v1.TokenService/VerifyOTP", "/shop.Stock/ListWarehousesByRegionV2", "/a/app-0123456789abcdef0123456789abcdef.js",
+	} {
+		checkMasked(t, new(masker).maskTarget(unmarker.Replace(target)), target)
 	}
 }
 
@@ -64,7 +80,7 @@ func TestMaskFields(t *testing.T) {
 func TestMaskEscapedRepetitions(t *testing.T) {
 	var m masker
 	m.maskText("/?token=first%2Fvalue")
-	m.maskFields(capture.Fields{{Name: "X-Api-Key", Value: `second/"value"`}})
+	m.learnHeads("/", &capture.Exchange{Request: capture.Message{Header: capture.Fields{{Name: "X-Api-Key", Value: `second/"value"`}}}})
 	const text = `["«first/value»","«second/\"value\"»","«second\/\"value\"»","/?a=«second%2F%22value%22»"]`
 	checkMasked(t, m.maskText(unmarker.Replace(text)), text)
 }
@@ -81,7 +97,8 @@ func FuzzBody(f *testing.F) {
 			m.maskText(text)
 		}
 		for _, kind := range []string{"application/grpc", "text/xml", "multipart/mixed; boundary=b"} {
-			formatBody(m.maskMessage(&capture.Message{Header: capture.Fields{{Name: "content-type", Value: kind}}, Body: []byte(text)}))
+			request := capture.Message{Header: capture.Fields{{Name: "content-type", Value: kind}}, Body: []byte(text)}
+			formatBody(maskRequest(&capture.Exchange{Target: text + "/Login", Request: request}).maskedMessage)
 		}
 	})
 }

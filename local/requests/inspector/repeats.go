@@ -88,11 +88,11 @@ func (h harEntry) describeRepeats(name string, repeats []harRepeat) (details []D
 		if err := json.Unmarshal(repeat.Response, &h.Response); err != nil {
 			return nil, fmt.Errorf("a repeated response is damaged: %w", err)
 		}
-		e, err := h.toExchange()
-		if err != nil {
-			return nil, err
+		r := h.toRequest(name)
+		if r.Damaged {
+			return nil, r.Err
 		}
-		details = append(details, h.toRequest(name, e).Detail)
+		details = append(details, r.Detail)
 	}
 	return details, nil
 }

@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
-	"net/url"
 	"strconv"
 	"strings"
 	"sync"
@@ -166,15 +165,12 @@ func (r *replay) sendHTTP2(ctx context.Context, e *capture.Exchange) error {
 	if err != nil {
 		return err
 	}
-	// Opaque is sent unchanged, unless it looks like an authority.
+	req.Host, req.Header["User-Agent"], req.Trailer = e.Request.Header.Get("host"), nil, http.Header{}
+	// Opaque is sent unchanged, apart from an authority at its start.
 	req.URL.Opaque = e.Target
 	if strings.HasPrefix(e.Target, "//") {
-		req.URL, err = url.Parse("http://localhost" + e.Target)
-		if err != nil {
-			return notReplayablef("the path has an invalid escape")
-		}
+		req.URL.Opaque = "//" + cmp.Or(req.Host, req.URL.Host) + e.Target
 	}
-	req.Host, req.Header["User-Agent"], req.Trailer = e.Request.Header.Get("host"), nil, http.Header{}
 	for _, f := range e.Request.Header.Without("host", "content-length", "trailer") {
 		req.Header.Add(f.Name, f.Value)
 	}

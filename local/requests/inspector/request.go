@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"io"
+	"os"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -14,6 +16,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
 )
 
 var (
@@ -33,9 +36,10 @@ type Request struct {
 	// Host is the host in the URL, and Asset marks a static file. Only a browser's requests have them.
 	Host  string
 	Asset bool
-	// Err says why the request cannot be sent. NeedsSecrets is set if the reason is a masked value.
-	Err          error
-	NeedsSecrets bool
+	// Err says why the request cannot be sent. NeedsSecrets is set if the reason is a masked value, and Damaged
+	// if it is the state of the file.
+	Err                   error
+	NeedsSecrets, Damaged bool
 
 	replay replayRequest
 }
@@ -75,30 +79,52 @@ func (h *History) NewCall(r *Request, method string, message []byte) (*Request, 
 	return &Request{Detail: describe(r.ID, e, false), replay: replayRequest{ID: r.ID, Exchange: e}}, nil
 }
 
-// LoadFile returns the requests of a HAR file, or an error if any part is damaged. Masked values come from
-// header, which is as for [History.Load], or from the history. If the workload of a request has
-// sessions in several clusters, it goes to the one in cluster.
+// LoadFile returns the requests of a HAR file. Masked values come from header, which is as for
+// [History.Load], or from the history. If the workload of a request has sessions in several
+// clusters, it goes to the one in cluster.
 func (h *History) LoadFile(path string, header capture.Fields, cluster string) ([]*Request, error) {
-	entries, err := readHAR(path)
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return h.LoadFrom(f, path, header, cluster)
+}
+
+// LoadFrom is like [History.LoadFile] for the content of in. path only labels it.
+func (h *History) LoadFrom(in io.Reader, path string, header capture.Fields, cluster string) ([]*Request, error) {
+	var entries []*harEntry
+	data, err := io.ReadAll(fsutil.NewTextReader(in, maxFileBytes))
+	if err == nil {
+		entries, err = parseHAR(data)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
-	requests := make([]*Request, len(entries))
+	requests, size := make([]*Request, len(entries)), 0
 	for i, entry := range entries {
-		requests[i], err = h.loadEntry(entry, fmt.Sprintf("%s#%d", filepath.Base(path), i+1), header, cluster)
+		r, err := h.loadEntry(*entry, fmt.Sprintf("%s#%d", filepath.Base(path), i+1), header, cluster)
 		if err != nil {
 			return nil, fmt.Errorf("read %s: request %d: %w", path, i+1, err)
+		}
+		requests[i], entries[i], size = r, nil, size+len(r.Request.Content)+len(r.Response.Content)
+		if size > maxFileBytes {
+			return nil, fmt.Errorf("read %s: without compression, %w", path, &fsutil.TooLargeError{LimitBytes: maxFileBytes})
 		}
 	}
 	return requests, nil
 }
 
 func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, cluster string) (*Request, error) {
-	e, err := entry.toExchange()
+	err := entry.check()
 	if err != nil {
 		return nil, err
 	}
-	r := entry.toRequest(name, e)
+	r := entry.toRequest(name)
+	if r.Damaged { // which matters only if it is to be sent
+		return r, nil
+	}
+	e := r.replay.Exchange
 	if entry.Source != nil {
 		r.Repeats, err = entry.describeRepeats(name, entry.Source.Repeats)
 		if err != nil {

@@ -40,9 +40,11 @@ func NewRun(stateDir string, store *capture.Store) (*Run, error) {
 	if err := a.create(); err != nil {
 		return nil, err
 	}
-	files, err := a.prune()
-	return &Run{&saver{store: store, archive: a, run: newRunName(files), files: map[uint64]bool{}}, stateDir}, err
+	return &Run{&saver{store: store, archive: a, run: a.newRunName(), files: map[uint64]bool{}}, stateDir}, nil
 }
+
+// KeepEvicted makes the history keep the requests that the store evicts, for a caller that saves at most [MaxSaved].
+func (r *Run) KeepEvicted() { r.saver.keepsEvicted = true }
 
 // Save saves the store and returns one of its requests, masked. It returns a NotFound error if
 // the store has evicted that.

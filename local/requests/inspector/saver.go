@@ -28,6 +28,8 @@ type saver struct {
 	store   *capture.Store
 	archive archive
 	run     string
+	// keepsEvicted leaves the files of the requests that the store has evicted.
+	keepsEvicted bool
 	// warn is called for the first failure.
 	warn   func(error)
 	warned sync.Once
@@ -68,6 +70,8 @@ func (s *saver) save() (size int, err error) {
 	changed, removed := s.store.Changed()
 	for number, current := range s.files {
 		switch {
+		case number <= removed && s.keepsEvicted:
+			delete(s.files, number)
 		case number <= removed:
 			_ = s.archive.remove(formatID(s.run, number)) // prune reports a lasting failure
 			delete(s.files, number)

@@ -123,13 +123,12 @@ type server struct {
 // cancels the replays and saves the remaining requests.
 func Register(mux *http.ServeMux, cfg Config) (stop func()) {
 	s := &server{cfg: cfg, saver: &saver{store: cfg.Store, archive: archiveIn(cfg.StateDir), warn: cfg.Warn, files: map[uint64]bool{}}}
-	files, _ := s.saver.archive.prune() // the saver reports a lasting failure
 	saveCtx, stopSaving := context.WithCancel(context.Background())
 	var saving sync.WaitGroup
 	if cfg.Store == nil {
 		s.saver.store = new(capture.Store)
 	} else {
-		s.saver.run = newRunName(files)
+		s.saver.run = s.saver.archive.newRunName()
 		saving.Go(func() {
 			if cfg.dialSession != nil {
 				<-saveCtx.Done() // the readers of its replays have them saved, so an idle session need not wake

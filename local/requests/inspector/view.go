@@ -44,8 +44,12 @@ func (s Summary) Failed() bool {
 	return s.Aborted || s.Status >= http.StatusBadRequest || grpcFailed
 }
 
+func abbreviateTarget(target string) string { return fmt.Sprintf("%.200s", target) }
+
 func summarize(id string, e *capture.Exchange) Summary {
-	target := new(masker).maskTarget(e.Target[:min(len(e.Target), maxListedTarget)], e.Request.Header)
+	var m masker
+	target := e.Target[:min(len(e.Target), maxListedTarget)]
+	m.learnHeads(target, e)
 	s := Summary{
 		ID:          id,
 		ReplayOf:    e.ReplayOf,
@@ -55,7 +59,7 @@ func summarize(id string, e *capture.Exchange) Summary {
 		Start:       e.Start,
 		Duration:    e.Total,
 		Method:      fmt.Sprintf("%.20s", e.Method),
-		Target:      fmt.Sprintf("%.200s", target),
+		Target:      abbreviateTarget(m.maskTarget(target)),
 		Pending:     !e.Done,
 		Aborted:     e.Done && !e.Response.Complete,
 		Pod:         e.Pod,
@@ -161,7 +165,6 @@ type Message struct {
 
 func describe(id string, e *capture.Exchange, reveal bool) Detail {
 	r := prepareRequest(e, reveal)
-	response := r.maskMessage(&e.Response)
 	_, query, _ := strings.Cut(r.target, "?")
 	d := Detail{
 		Summary:    summarize(id, e),
@@ -174,9 +177,12 @@ func describe(id string, e *capture.Exchange, reveal bool) Detail {
 		Cluster:    e.Cluster,
 		exchange:   e,
 		Request:    describeMessage(e, &e.Request, r.maskedMessage),
-		Response:   describeMessage(e, &e.Response, response),
+		Response:   describeMessage(e, &e.Response, r.response),
 	}
 	d.Masked = r.replaced
+	if !reveal { // the bodies may have named more of it
+		d.Target = abbreviateTarget(r.target)
+	}
 	if e.From.IsValid() {
 		d.From = e.From.String()
 	}

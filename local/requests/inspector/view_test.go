@@ -74,7 +74,7 @@ func TestHAR(t *testing.T) {
 		_ = yield(f.open().HAREntry(id)) && yield(f.open().HAREntry(id+"0"))
 	})
 	for _, want := range []string{
-		`"version":"1.2"`, `"url":"http://api/a%20%25%3C?b=1"`, `"queryString":[{"name":"b","value":"1"}]`, `"cookies":[]`,
+		`"version":"1.2"`, `"url":"http://api/a%20%\u003c?b=1"`, `"queryString":[{"name":"b","value":"1"}]`, `"cookies":[]`,
 		`"cookies":[{"name":"c","value":"*masked-1*"}]`, `"postData":{"mimeType":"","text":"hi"}`,
 		`"content":{"encoding":"base64","mimeType":"","size":1,"text":"AA=="}`, "evicted during the export: 1",
 	} {

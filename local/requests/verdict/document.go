@@ -101,7 +101,7 @@ func (rules Rules) decodeBody(d inspector.Detail) any {
 		if isProto && inspector.IsProto([]byte(part)) {
 			parts = append(parts, decodeProto([]byte(part), rules.Schema[d.FullTarget]))
 		} else {
-			parts = append(parts, decodeData(part))
+			parts = append(parts, decodeData(d.Response.ToUTF8(part)))
 		}
 	}
 	if len(parts) == 1 {

@@ -15,6 +15,7 @@
 package verdict
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
@@ -101,10 +102,11 @@ type Result struct {
 	Notes []string `json:"notes,omitempty"`
 }
 
-// Plan returns the requests to send and an empty report. It fails if a request lacks a credential, so
+// Plan returns the requests to send and an empty report. It fails if a request is damaged or lacks a credential, so
 // that a batch does not stop halfway. A single request is skipped only for rules.Host.
 func Plan(all []*inspector.Request, rules Rules) (send []*inspector.Request, _ *Report, _ error) {
 	report := &Report{NotChecked: map[string]int{}, Results: []Result{}, rules: rules, routes: map[string]*routeMemory{}}
+	report.rules.Host = cmp.Or(rules.Host, findBusiestHost(all))
 	reasons := rules.explainSkips(all)
 	for i, r := range all {
 		switch {
@@ -150,7 +152,7 @@ func (p *Report) addSkipped(r *inspector.Request, reason string) {
 	if reason == PossibleWrites && !slices.Contains(p.SkippedWrites, route) {
 		p.SkippedWrites = append(p.SkippedWrites, route)
 	}
-	if p.rules.Expect == nil || r.Status == http.StatusSwitchingProtocols {
+	if p.rules.Expect == nil || r.Status == http.StatusSwitchingProtocols || r.Asset || p.rules.isForOtherHost(r) {
 		return
 	}
 	if r.Failed() || !p.rules.Expect.MatchStatus(toOutcome(r.Detail)) {
@@ -158,14 +160,19 @@ func (p *Report) addSkipped(r *inspector.Request, reason string) {
 	}
 }
 
+// findBusiestHost returns the host that has answered the most requests. A blocked tracker may have got more.
 func findBusiestHost(all []*inspector.Request) (host string) {
-	counts := map[string]int{}
+	scores := map[string]int{}
 	for _, r := range all {
-		if r.Host != "" && !r.Asset {
-			counts[r.Host]++
-			if counts[r.Host] > counts[host] {
-				host = r.Host
-			}
+		if r.Host == "" || r.Asset {
+			continue
+		}
+		scores[r.Host]++
+		if r.Status != 0 {
+			scores[r.Host] += len(all)
+		}
+		if scores[r.Host] > scores[host] {
+			host = r.Host
 		}
 	}
 	return host
@@ -182,13 +189,13 @@ func isEventStream(r *inspector.Request) bool {
 // explainSkip returns the reason to leave r out of a batch, or "".
 func (rules Rules) explainSkip(r *inspector.Request) string {
 	switch {
-	case r.Asset:
-		return "static files"
 	case r.Status == http.StatusSwitchingProtocols || isEventStream(r):
 		return "WebSockets and event streams"
+	case r.Asset:
+		return "static files"
 	case rules.isForOtherHost(r):
 		return fmt.Sprintf("for another host than %s; to send these instead, add --site %s", rules.Host, errs.ShellQuote(r.Host))
-	case r.Err != nil && !r.NeedsSecrets:
+	case r.Err != nil && !r.NeedsSecrets && !r.Damaged:
 		return errs.From(r.Err).Message
 	case !rules.Writes && !rules.IsRead(r.Detail):
 		return PossibleWrites

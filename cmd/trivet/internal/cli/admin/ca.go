@@ -50,10 +50,8 @@ If the root certificate has less than a year left and root.key is present, the
 command also renews the root, and replaces the credentials that you name.`,
 		Example: `  trivet admin ca init prod server/server-1 operator/alice --dir pki`,
 		Args:    cobra.MinimumNArgs(1),
+		PreRunE: func(*cobra.Command, []string) error { return outfile.RefuseStdout("--dir", o.Dir) },
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := outfile.RefuseStdout("--dir", o.Dir); err != nil {
-				return err
-			}
 			o.Cluster, o.Final = args[0], cmd.Flags().Changed("ttl")
 			for _, id := range args[1:] {
 				role, name, _ := strings.Cut(id, "/")

@@ -54,8 +54,11 @@ no complete response.
 If the workload is your own program under "trivet dev", each caught read is sent
 to it three more times, so that "trivet replay --diff" knows what varies.
 
+A file from --save holds the data of the workload's callers, for up to 5,000
+requests and 128 MiB. Only the credentials that trivet recognizes are masked.
+
 The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
-		Example: `  # Catch the next server error, as a file for a ticket
+		Example: `  # Catch the next server error, and keep it in a file
   trivet catch checkout --status 5xx --save bug.har
 
   # Catch a failure of a route that "trivet top" shows
@@ -125,6 +128,8 @@ func (o *catchOptions) complete(a *cli.App, cmd *cobra.Command) (err error) {
 		return render.Usagef("--count and --for must not be negative")
 	case o.spec.ResponseText == "" && cmd.Flags().Changed("response-text"):
 		return render.Usagef("--response-text must not be empty")
+	case o.save.path != "" && o.spec.Limit > inspector.MaxSaved:
+		return render.Usagef("--save holds at most %d requests", inspector.MaxSaved).WithHint("lower --count, and save several files")
 	case o.spec.Limit != 1:
 		if err := a.RequireStreamingFormat(cmd); err != nil {
 			return err
@@ -135,7 +140,7 @@ func (o *catchOptions) complete(a *cli.App, cmd *cobra.Command) (err error) {
 		o.spec.Ports[i] = port[strings.IndexByte(port, ':')+1:]
 	}
 	o.spec.Ports = slices.Compact(slices.Sorted(slices.Values(o.spec.Ports)))
-	o.spec.Namespace = a.Flags.Namespace
+	o.spec.Namespace, o.spec.KeepAll = a.Flags.Namespace, o.save.path != ""
 	o.spec.Filter, err = o.filter.Parse()
 	return cmp.Or(err, o.spec.Validate())
 }

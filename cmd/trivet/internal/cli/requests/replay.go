@@ -46,8 +46,8 @@ func NewReplayCommand(a *cli.App) *cobra.Command {
 		Short: "Send caught requests to your own program, and check its responses",
 		Long: `Send a request again with its real credentials, and print the old status and the
 new response. By default, the last request that was caught or intercepted is
-sent. FILE is a HAR file from "trivet catch --save" or from a browser. To select
-one of its requests, add the number, as in FILE#2.
+sent. FILE is a HAR file from "trivet catch --save" or from a browser, or - for
+standard input. To select one of its requests, add the number, as in FILE#2.
 
 Unless you set --to, the request goes to the first of these that applies:
 
@@ -56,6 +56,9 @@ Unless you set --to, the request goes to the first of these that applies:
   3. The workload itself, if it is your own program or container under "trivet dev"
 
 If none applies, nothing is sent.
+
+A file may have up to 256 MiB, also once its bodies are decompressed, and 50,000
+requests, each with up to 10,000 headers, cookies or form fields.
 
 The command waits up to 10 minutes for a response, so you have time to stop at a
 breakpoint. It never contacts the host that a file names, and does not follow
@@ -132,10 +135,10 @@ whole route, or most of the requests, could not be checked.`,
 	f.BoolVar(&o.rules.Writes, "writes", false,
 		"When replaying several requests, also send possible writes, with their original credentials")
 	f.StringVar(&o.rules.Host, "site", "",
-		"From a browser's HAR file, send only the requests for this `host` (default: the most requested host)")
+		"From a browser's HAR file, send only the requests for this `host` (default: the host that answered the most)")
 	f.BoolVar(&o.list, "list", false, "List the requests stored on this machine, and send nothing")
 	f.BoolVar(&o.show, "show", false, "Print the request and its response, and send nothing")
-	f.BoolVar(&o.curl, "curl", false, "Print the request as a curl command with masked credentials, and send nothing")
+	f.BoolVar(&o.curl, "curl", false, "Print the request as a curl command with recognized credentials masked, and send nothing")
 	o.project.AddFlagsForKey(cmd, "reads")
 	project.MarkSensitive(f, "reads") // a wrong route repeats writes in the pod
 	for _, sending := range []string{"expect", "diff", "reads", "writes", "site"} {
@@ -266,6 +269,9 @@ func (o *replayOptions) completeRules() (err error) {
 	return nil
 }
 
+// stdinName stands for standard input in place of a file.
+const stdinName = "-"
+
 // entryName matches the name of one request in a file, as the report shows it.
 var entryName = regexp.MustCompile(`^(.+)#([1-9]\d{0,8})$`)
 
@@ -282,14 +288,20 @@ func (o *replayOptions) load(a *cli.App, h *inspector.History, name string, head
 	case err != nil && inspector.IsID(name):
 		r, err := h.Load(name, header)
 		return []*inspector.Request{r}, err
-	case errors.Is(err, fs.ErrNotExist):
+	case errors.Is(err, fs.ErrNotExist) && name != stdinName:
 		return nil, errs.Errorf(codes.NotFound, "%q is not the ID of a request, nor a file", name).
 			WithHint("leave it out for the last request; 'trivet replay --list' shows the IDs")
 	case o.curl:
 		return nil, render.Usagef("--curl requires the ID of a request, not a file")
 	}
 	current, _ := a.Context() // a replay needs no cluster
-	requests, err := h.LoadFile(name, header, current.DescribeCluster())
+	var err error
+	var requests []*inspector.Request
+	if name == stdinName {
+		requests, err = h.LoadFrom(a.In, "stdin", header, current.DescribeCluster())
+	} else {
+		requests, err = h.LoadFile(name, header, current.DescribeCluster())
+	}
 	switch {
 	case err != nil:
 		return nil, err

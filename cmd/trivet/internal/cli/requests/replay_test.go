@@ -61,6 +61,7 @@ func (m *machine) save(exchanges ...exchange) string {
 	path, store := filepath.Join(m.T.TempDir(), "a.har"), &capture.Store{Cluster: "context mine"}
 	run, err := inspector.NewRun(m.dir, store)
 	check(m.T, err)
+	run.KeepEvicted()
 	file, err := inspector.NewHARFile(m.dir, path)
 	check(m.T, err)
 	r := store.NewRecorder(capture.Origin{Destination: capture.Destination{Namespace: "shop", Workload: "api", Port: m.port}, Pod: "api-0"})
@@ -505,7 +506,7 @@ func TestOtherExports(t *testing.T) {
 	const form = `{"request":{"method":"POST","url":"http://a.test/",` +
 		`"postData":{"mimeType":"application/x-www-form-urlencoded","params":[{"name":"a","value":"b&c"}]}},
 		"response":{"status":200,"content":{"size":2}}}`
-	m.want(1, p.replay(file(cached, form, `{"request":{"method":"GET","url":"data:,a"}}`))+" --diff --writes", "not for HTTP", "2 not checked")
+	m.want(1, p.replay(file(cached, form, `{"request":{"method":"GET","url":"data:,a"}}`))+" --diff --writes", "static files", "2 not checked")
 	m.want(1, p.replay(file(form))+" --diff", "no request for POST / could be checked", "--expect 2xx")
 	p.wantSeen(t, "GET /?b a=1; b=2|", "POST /|a=b%26c", "POST /|a=b%26c")
 	for path, want := range map[string]string{

@@ -78,7 +78,8 @@ func (s *saver) finish(a *cli.App, c client.Catch) {
 	}
 	s.file.Close()
 	path := errs.ShellQuote(s.path)
-	a.Printer().Notef("Saved %s to %s. Credentials are masked, but personal data is not.", countOf(s.file.Count, "request"), path)
+	a.Printer().Notef("Saved %s to %s. It is your callers' data: only the credentials that trivet recognized are masked.",
+		countOf(s.file.Count, "request"), path)
 	a.Printer().Notef("%s", s.suggestCheck(c))
 }
 
