@@ -154,13 +154,13 @@ func (r *Root) conflicts(spec *commandv1.InterceptSpec, self string) []*Conflict
 		return nil
 	}
 	w, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
-	requested := newClaim(w, spec)
+	requested := r.newClaim(w, spec)
 	var out []*Conflict
 	for row := range r.InterceptsFor(spec.GetNamespace(), spec.GetWorkload()) {
 		if familyID(row) == self || !ClaimsTraffic(row.GetDisposition()) || row.GetSpec().GetWiretap() {
 			continue
 		}
-		if port, cause := requested.conflictWith(newClaim(w, row.GetSpec())); cause != "" {
+		if port, cause := requested.conflictWith(r.newClaim(w, row.GetSpec())); cause != "" {
 			parent, _ := r.Intercept(familyID(row))
 			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent, stopName: r.stopName(parent)})
 		}
@@ -183,15 +183,19 @@ func (r *Root) stopName(row *commandv1.InterceptRow) string {
 
 // A claim is the traffic that an intercept reserves.
 type claim struct {
-	spec  *commandv1.InterceptSpec
-	ports []portID
+	spec   *commandv1.InterceptSpec
+	ports  []portID
+	filter httpfilter.Shape
 }
 
-func newClaim(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) claim {
-	return claim{spec: spec, ports: claimedPorts(w, spec)}
+func (r *Root) newClaim(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) claim {
+	return claim{spec: spec, ports: claimedPorts(w, spec), filter: r.filterOf(spec)}
 }
 
-func filterOf(spec *commandv1.InterceptSpec) httpfilter.Shape {
+func (r *Root) filterOf(spec *commandv1.InterceptSpec) httpfilter.Shape {
+	if r.commandVersion < 2 {
+		return httpfilter.ShapeOfVersion1(spec.GetHeaderFilters(), spec.GetPathFilters())
+	}
 	return httpfilter.ShapeOf(spec.GetHeaderFilters(), spec.GetPathFilters())
 }
 
@@ -328,7 +332,7 @@ func (c claim) filterConflict(o claim) string {
 	case !hasFilter(c.spec):
 		return "it takes part of the traffic, and the new intercept has no filter"
 	}
-	if kind := filterOf(c.spec).Conflict(filterOf(o.spec)); kind != "" {
+	if kind := c.filter.Conflict(o.filter); kind != "" {
 		if hasKey(c.spec) && hasKey(o.spec) {
 			return "it takes requests with the same key"
 		}

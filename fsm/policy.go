@@ -143,7 +143,7 @@ func (r *Root) CheckPolicy(identity string, spec *commandv1.InterceptSpec) (*com
 		return p, denied("replacing the container")
 	case p.GetRequireFilter() && !hasFilter(spec):
 		return p, denied("intercepts without a header or path filter")
-	case p.GetRequireFilter() && !filterOf(spec).IsSelective():
+	case p.GetRequireFilter() && !r.filterOf(spec).IsSelective():
 		// A filter that matches nearly everything would evade the rule.
 		return p, denied("filters that lack a key, a custom header value or a specific path")
 	}

@@ -90,6 +90,11 @@ func quote(s string) string {
 	return string(out)
 }
 
+// unquote returns the text of an expression that [Exact] has made.
+func unquote(expr string) string {
+	return strings.NewReplacer(`\\`, `\`, `\`, "").Replace(strings.TrimSuffix(strings.TrimPrefix(expr, "^"), "$"))
+}
+
 func (p *pattern) match(b []byte) bool {
 	switch p.kind {
 	case kindEqual:

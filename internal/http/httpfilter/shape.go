@@ -34,6 +34,18 @@ type Shape struct {
 
 // ShapeOf returns the shape of the filter with the given headers and paths.
 func ShapeOf(headers map[string]string, paths []string) Shape {
+	s := ShapeOfVersion1(headers, paths)
+	for i, h := range s.headers {
+		if text := unquote(h.text); h.kind == kindRegex && h.text == Exact(text) {
+			s.headers[i].pattern = newPattern(kindEqual, h.source, text)
+		}
+	}
+	return s
+}
+
+// ShapeOfVersion1 is [ShapeOf] for version 1 of the state machine's commands, to which an [Exact]
+// value with a | is an expression that may match anything.
+func ShapeOfVersion1(headers map[string]string, paths []string) Shape {
 	var s Shape
 	for name, value := range headers {
 		switch lower := strings.ToLower(name); lower {

@@ -113,7 +113,7 @@ func (d *Directory) refresh(ctx context.Context, ids []string) error {
 		return err
 	}
 	var keys []key
-	for _, ns := range d.store.Namespaces {
+	for _, ns := range d.store.listNamespaces() {
 		for _, id := range ids {
 			keys = append(keys, key{ns, id})
 		}
@@ -155,7 +155,7 @@ func (d *Directory) addContainer(ctx context.Context, r *record) error {
 	if e.Names != (Names{}) {
 		return nil
 	}
-	if r.Namespace == dockerNamespace {
+	if isDocker(r.Namespace) {
 		r = &record{key: r.key, Labels: r.Labels} // the store's record is immutable
 		err := d.docker.addName(ctx, r)
 		if errdefs.IsNotFound(err) {

@@ -33,7 +33,7 @@ func (s *Source) scanListeners(records []*record) (found bool) {
 	old := s.listeners
 	s.listeners = map[key]*listeners{}
 	for _, r := range records {
-		if r.Namespace != dockerNamespace || r.PID == 0 {
+		if !isDocker(r.Namespace) || r.PID == 0 {
 			continue
 		}
 		l := old[r.key]

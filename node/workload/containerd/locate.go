@@ -142,7 +142,7 @@ func parseShim(pid int, args []string) (shim, bool) {
 	}
 	if i := slices.Index(args, "-address"); i > 0 && i+1 < len(args) && slices.Contains(args, "-namespace") {
 		s := shim{pid: pid, socket: args[i+1]}
-		if slices.Contains(args, dockerNamespace) {
+		if slices.ContainsFunc(args, isDocker) {
 			s.otherRuntime = "Docker"
 		}
 		return s, true

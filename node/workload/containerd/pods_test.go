@@ -66,6 +66,18 @@ func TestStoppedContainerIsKnown(t *testing.T) {
 	startSource(t, d, dir).awaitKubernetesPod("stopped", "the container is known after a restart", isServed)
 }
 
+func TestRemappedDockerIsWatched(t *testing.T) {
+	t.Parallel()
+	d := containerdtest.Start(t)
+	r := startSource(t, d, t.TempDir())
+	labels := map[string]string{"trivet/namespace": "shop", "trivet/workload": "web"}
+	c := d.Run(t, containerdtest.Spec{Namespace: "moby-165536.165536", ID: "web", Labels: labels})
+	netnstest.Connect(t, netnstest.New(t), c.Net(t))
+	r.awaitKubernetesPod("shop", "the container is known from events", isServed)
+	r.stop()
+	startSource(t, d, t.TempDir()).awaitKubernetesPod("shop", "the container is known after a restart", isServed)
+}
+
 func TestBusyShimAffectsOnlyItsPod(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)

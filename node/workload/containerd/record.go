@@ -65,7 +65,7 @@ func (r *record) runtimeID() string {
 	switch {
 	case r.PID == 0:
 		return ""
-	case r.Namespace == dockerNamespace:
+	case isDocker(r.Namespace):
 		return "docker://" + r.ID
 	}
 	return "containerd://" + r.ID
@@ -109,7 +109,7 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 		r := *stored
 		r.setProcess(pids[r.key])
 		r.HostNetwork = r.Net == hostNet
-		if r.Namespace == dockerNamespace && r.PID != 0 {
+		if isDocker(r.Namespace) && r.PID != 0 {
 			s.docker.addMetadata(ctx, &r)
 		}
 		records[i] = &r

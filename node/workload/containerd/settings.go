@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 )
 
@@ -19,6 +20,11 @@ const (
 	// defaultNamespace applies to workloads that specify none.
 	defaultNamespace = "default"
 )
+
+// dockerNamespaces also matches moby-UID.GID, which Docker uses with userns-remap.
+var dockerNamespaces = regexp.MustCompile(`^` + dockerNamespace + `(-\d+\.\d+)?$`)
+
+func isDocker(namespace string) bool { return dockerNamespaces.MatchString(namespace) }
 
 // Settings is the containerd section of the node configuration.
 type Settings struct {

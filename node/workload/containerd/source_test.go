@@ -53,7 +53,8 @@ func startSuccessor(t *testing.T, d *containerdtest.Daemon, dir string, activate
 	t.Helper()
 	r := &fixture{t: t, daemon: d, dir: dir, registry: prometheus.NewRegistry()}
 	cfg := containerd.Config{
-		Settings: containerd.Settings{Address: d.Address, Namespaces: []string{"default", "k8s.io"}}, Node: "node-a", Dir: dir,
+		Settings: containerd.Settings{Address: d.Address, Namespaces: []string{"default", "k8s.io", "moby"}, Docker: dir + "/no-docker"},
+		Node:     "node-a", Dir: dir,
 		State: func(err error) {
 			r.mu.Lock()
 			defer r.mu.Unlock()

@@ -26,6 +26,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"trivet/internal/slicesx"
 	"trivet/internal/timing/retry"
 )
 
@@ -57,6 +58,8 @@ type store struct {
 	mu      sync.Mutex
 	records map[key]*record // guarded by mu; the records are immutable
 	listErr error           // guarded by mu; of the latest list
+	// remapped lists the namespaces that stand for Docker's. It is guarded by mu.
+	remapped []string
 }
 
 type storeConfig struct {
@@ -137,9 +140,27 @@ func (s *store) watchEvents() {
 	}
 }
 
+// watch reports whether the containers of a namespace are wanted. If so, listNamespaces has it from now on.
+func (s *store) watch(namespace string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	isListed := slices.Contains(s.Namespaces, namespace) || slices.Contains(s.remapped, namespace)
+	if isListed || !s.WatchesDocker() || !isDocker(namespace) {
+		return isListed
+	}
+	s.remapped = append(s.remapped, namespace)
+	return true
+}
+
+func (s *store) listNamespaces() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Concat(s.Namespaces, s.remapped)
+}
+
 // parseEvent returns the container that e is about, if that is in a watched namespace. e may be nil.
 func (s *store) parseEvent(e *events.Envelope) (key, bool) {
-	if e == nil || e.Event == nil || !slices.Contains(s.Namespaces, e.Namespace) {
+	if e == nil || e.Event == nil || !s.watch(e.Namespace) {
 		return key{}, false
 	}
 	decoded, _ := typeurl.UnmarshalAny(e.Event)
@@ -223,7 +244,11 @@ func (s *store) readAll(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	records := map[key]*record{}
-	for _, ns := range s.Namespaces {
+	existing, err := s.client.NamespaceService().List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, ns := range slicesx.Filter(existing, s.watch) {
 		stream, err := s.api.ListStream(namespaces.WithNamespace(ctx, ns), new(containersapi.ListContainersRequest),
 			grpc.MaxCallRecvMsgSize(maxBytes))
 		if err != nil {

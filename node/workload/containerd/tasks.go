@@ -25,7 +25,7 @@ const shimWait = 500 * time.Millisecond
 // false if further containers may run whose shims have not answered.
 func (s *Source) findProcesses(ctx context.Context) (pids map[key]int, complete bool, err error) {
 	pids = map[key]int{}
-	for _, ns := range s.cfg.Namespaces {
+	for _, ns := range s.store.listNamespaces() {
 		deadline := time.Now().Add(shimWait)
 		listCtx, cancel := context.WithDeadline(ctx, deadline)
 		running, err := s.store.listTasks(listCtx, ns)
