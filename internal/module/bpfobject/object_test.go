@@ -8,6 +8,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/btf"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestSetParam(t *testing.T) {

@@ -4,6 +4,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestErrorsOmitPasswords(t *testing.T) {
