@@ -34,7 +34,9 @@ func (s *Server) wireRepair() {
 	s.tasks = append(s.tasks, s.recordForks, s.markServed)
 	s.health.Add(s.checkLostWrites)
 	if in := s.cfg.installation(); in != nil {
-		s.denials = &bootstrap.Denials{Installation: in, Root: s.machine.Root, IsLeader: s.replica.IsLeader, Reinstate: s.authority.Reinstate}
+		s.denials = &bootstrap.Denials{
+			Installation: in, Root: s.machine.Root, IsLeader: s.replica.IsLeader, Reinstate: s.authority.Reinstate,
+		}
 		s.tasks = append(s.tasks, s.denials.Run)
 		s.health.Add(s.denials.Check)
 	} else {

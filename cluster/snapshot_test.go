@@ -176,7 +176,8 @@ func TestRestoreWaitsForUpgrade(t *testing.T) {
 	})
 	archived, follower := saveSnapshot(t, f.Leader()), f.Followers()[0].Server
 	must(t, follower.AnnounceCommandVersion(f.ctx, 1))
-	if _, err := follower.Backup().Restore(f.ctx, bytes.NewReader(archived), fsm.RestoreOptions{}); !errtest.Is(err, "FAILED_PRECONDITION: supports only version 1") {
+	_, err := follower.Backup().Restore(f.ctx, bytes.NewReader(archived), fsm.RestoreOptions{})
+	if !errtest.Is(err, "FAILED_PRECONDITION: supports only version 1") {
 		t.Errorf("Restore() = %v, want a refusal that names the server", err)
 	}
 }

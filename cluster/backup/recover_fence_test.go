@@ -36,7 +36,8 @@ func TestDroppedServersAreFenced(t *testing.T) {
 	for _, m := range c.Servers {
 		c.Stop(m)
 	}
-	if _, err := backup.Recover(ctx, survivor.DataDir, replica.Recovery{Members: []replica.Member{{ID: "self", Address: survivor.Address, Voter: true}}}, time.Now()); err != nil {
+	self := []replica.Member{{ID: "self", Address: survivor.Address, Voter: true}}
+	if _, err := backup.Recover(ctx, survivor.DataDir, replica.Recovery{Members: self}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	c.Restart(survivor)

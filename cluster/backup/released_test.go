@@ -62,7 +62,7 @@ func unpackDataDir(t *testing.T, commit string) string {
 	}
 }
 
-var onlySelf = []replica.Member{{ID: "self", Address: "127.0.0.1:1", Voter: true}}
+var onlySelf = replica.Recovery{Members: []replica.Member{{ID: "self", Address: "127.0.0.1:1", Voter: true}}}
 
 // TestReleasedDataDirectories compares what a server replays with the backup that it saved last. The first
 // release has acknowledged a rollback to a bundle that the later ones drop.
@@ -76,7 +76,7 @@ func TestReleasedDataDirectories(t *testing.T) {
 			}
 			return nil
 		}))
-		if err := replica.Recover(dir, replica.Recovery{Members: onlySelf}); err != nil {
+		if err := replica.Recover(dir, onlySelf); err != nil {
 			t.Fatal(err)
 		}
 		states, machine := must(filepath.Glob(filepath.Join(dir, "raft", "snapshots", "*", "state.bin"))), fsm.New(fsm.Options{})
@@ -123,7 +123,7 @@ func TestNewerDataIsRefused(t *testing.T) {
 	_, backupErr := archive.Open(bytes.NewReader(bytes.Replace(must(os.ReadFile(findReleased(released.Last(), "backup.snap"))),
 		[]byte(`"format": 1`), []byte(`"format": 7`), 1)))
 	for prefix, err := range map[string]error{
-		dir: replica.Recover(dir, replica.Recovery{Members: onlySelf}), "the keyring": keyringErr, "the snapshot of trivet " + released.Last(): backupErr,
+		dir: replica.Recover(dir, onlySelf), "the keyring": keyringErr, "the snapshot of trivet " + released.Last(): backupErr,
 	} {
 		if err == nil || !strings.Contains(err.Error(), prefix+" "+want) {
 			t.Errorf("got %v, want %s %s", err, prefix, want)
@@ -140,7 +140,7 @@ func TestNewerRaftSnapshotIsRefused(t *testing.T) {
 	if err := errors.Join(sink.Close(), snaps.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if err := replica.Recover(dir, replica.Recovery{Members: onlySelf}); err == nil || !strings.Contains(err.Error(), "it has command version 700, and this build") {
+	if err := replica.Recover(dir, onlySelf); err == nil || !strings.Contains(err.Error(), "it has command version 700, and this build") {
 		t.Errorf("Recover() = %v, want a refusal with both versions", err)
 	}
 }

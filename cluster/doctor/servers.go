@@ -121,7 +121,8 @@ func (f *facts) reportFork(cluster subject, quorum int) bool {
 		keepers = others
 	}
 	cluster.add(serverhealth.HistoryCheck, critical,
-		fmt.Sprintf("to save them, stop all servers and run `trivet admin server recover` on %s; %s", keepers[0].name, serverhealth.RepairFork),
+		fmt.Sprintf("to save them, stop all servers and run `trivet admin server recover` on %s; %s",
+			keepers[0].name, serverhealth.RepairFork),
 		"acknowledged writes were lost, as when a server starts from an old disk; only operators are served, and %s still has them",
 		keepers[0].name)
 	return slices.ContainsFunc(f.servers, func(s *server) bool { return s.health.GetLeader() != "" })

@@ -109,6 +109,18 @@ type markingStore struct {
 	mark func() error
 }
 
+func newMarkingStore(store *logstore.Store, dir string, self identity) *markingStore {
+	return &markingStore{StableStore: store, mark: func() error {
+		if !self.pristine {
+			return nil
+		}
+		if err := saveID(dir, identity{id: self.id}); err != nil {
+			return store.Abort(idFile, err) // Raft would panic on the error
+		}
+		return nil
+	}}
+}
+
 // SetUint64 implements raft.StableStore.
 func (b *markingStore) SetUint64(key []byte, v uint64) error {
 	if err := b.StableStore.SetUint64(key, v); err != nil || v == 0 {

@@ -160,7 +160,8 @@ func (r Recovery) chooseConfiguration(self string, latest []raft.Server) (conf r
 		if m.Voter && m.ID == self {
 			err = nil
 		}
-		conf.Servers = append(conf.Servers, raft.Server{Suffrage: suffrage, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
+		server := raft.Server{Suffrage: suffrage, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)}
+		conf.Servers = append(conf.Servers, server)
 	}
 	return conf, err
 }

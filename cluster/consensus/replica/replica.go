@@ -168,15 +168,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		machine: cfg.Machine, applied: new(waitList), haltChanged: r.reportHalt, tracked: r.tracked, restored: r.dropSuperseded,
 		record: r.recordApplied, lastApplied: records.applied.highest.Load,
 	}
-	stable := &markingStore{StableStore: store, mark: func() error {
-		if !self.pristine {
-			return nil
-		}
-		if err := saveID(cfg.DataDir, identity{id: self.id}); err != nil {
-			return store.Abort(idFile, err) // Raft would panic on the error
-		}
-		return nil
-	}}
+	stable := newMarkingStore(store, cfg.DataDir, self)
 	book := &addressBook{fenced: fenced, halted: r.Halted}
 	r.book = book
 	r.transport = transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{

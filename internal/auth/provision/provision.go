@@ -76,8 +76,7 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 			if !needsCredentials(dir, ca, now) {
 				continue
 			}
-			final := o.Final && id.Role == pki.RoleClient
-			b, err := ca.Issue(pki.Template{ID: id, TTL: min(o.TTL, ca.NotAfter().Sub(now)), Final: final}, now)
+			b, err := ca.Issue(o.template(id, ca, now), now)
 			if err != nil {
 				return issued, fmt.Errorf("issue %s: %w", id, err)
 			}
@@ -88,6 +87,10 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 		}
 	}
 	return issued, nil
+}
+
+func (o Options) template(id pki.ID, ca *pki.CA, now time.Time) pki.Template {
+	return pki.Template{ID: id, TTL: min(o.TTL, ca.NotAfter().Sub(now)), Final: o.Final && id.Role == pki.RoleClient}
 }
 
 func exists(dir string) bool {

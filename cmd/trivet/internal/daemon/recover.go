@@ -159,7 +159,8 @@ func (o *recoverOptions) chooseOperator(a *cli.App, cluster string) (replica.Ope
 		err = cmp.Or(readErr, revoked.Check(chain))
 	}
 	if err != nil {
-		return replica.Operator{}, render.Usagef("the server may have missed a denial, so only one operator stays trusted: %s", errs.From(err).Message).
+		cause := errs.From(err).Message
+		return replica.Operator{}, render.Usagef("the server may have missed a denial, so only one operator stays trusted: %s", cause).
 			WithHint("nothing was changed; copy the tls.crt that you use to this machine, and pass --operator FILE")
 	}
 	return replica.Operator{URI: id.String(), Cutoff: pki.Generation(chain[0])}, nil

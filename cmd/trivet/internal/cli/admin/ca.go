@@ -71,13 +71,7 @@ command also renews the root, and replaces the credentials that you name.`,
 			if err != nil {
 				return err
 			}
-			if kept := len(args[1:]) - len(issued); kept > 0 {
-				a.Printer().Notef("Kept the existing credentials of %d of these identities. "+
-					"To replace credentials, delete their directory first.", kept)
-			}
-			if o.Final && len(o.Operators) > 0 {
-				a.Printer().Notef("An operator's certificate is renewed beyond --ttl. To end that access, deny the identity.")
-			}
+			noteExceptions(a, o, len(args[1:])-len(issued))
 			return describeRoot(a, dir, before, o.TTL)
 		},
 	}
@@ -85,6 +79,17 @@ command also renews the root, and replaces the credentials that you name.`,
 	cmd.Flags().DurationVar(&o.TTL, "ttl", defaultLeafTTL, "Lifetime of the certificates; if you set it, those of clients are not renewed")
 	_ = cmd.MarkFlagRequired("dir")
 	return cmd
+}
+
+// noteExceptions says what "ca init" has left as it was, and where --ttl is not final.
+func noteExceptions(a *cli.App, o provision.Options, kept int) {
+	if kept > 0 {
+		a.Printer().Notef("Kept the existing credentials of %d of these identities. "+
+			"To replace credentials, delete their directory first.", kept)
+	}
+	if o.Final && len(o.Operators) > 0 {
+		a.Printer().Notef("An operator's certificate is renewed beyond --ttl. To end that access, deny the identity.")
+	}
 }
 
 // describeRoot says what the user must do about the root in dir. before is nil for a new CA.
