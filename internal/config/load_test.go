@@ -112,7 +112,8 @@ func TestParseErrors(t *testing.T) {
 		"after an empty one": {"---\n---\nlisten: b", `f.yaml: line 2: multiple YAML documents are not supported`, ""},
 		"own alias":          {"tags: &a [*a]", `f.yaml: line 1: the nesting exceeds the limit of 100 levels`, ""},
 		"many aliases": {
-			"listen: &a " + strings.Repeat("x", 1<<20) + "\ntags: [" + strings.Repeat("*a,", 900) + "]", `f.yaml: line 1: aliases exceed the limit of 16 MiB`, "",
+			"listen: &a " + strings.Repeat("x", 1<<20) + "\ntags: [" + strings.Repeat("*a,", 900) + "]",
+			`f.yaml: line 1: aliases exceed the limit of 16 MiB`, "",
 		},
 		"several problems": {
 			"lisen: x\nverbose: maybe",
@@ -254,7 +255,9 @@ func TestDurationString(t *testing.T) {
 
 func TestParseDuration(t *testing.T) {
 	t.Parallel()
-	for text, want := range map[string]time.Duration{"1d": 24 * time.Hour, "1.5d": 36 * time.Hour, "2d1h30m": 49*time.Hour + 30*time.Minute, " 5s\n": 5 * time.Second} {
+	for text, want := range map[string]time.Duration{
+		"1d": 24 * time.Hour, "1.5d": 36 * time.Hour, "2d1h30m": 49*time.Hour + 30*time.Minute, " 5s\n": 5 * time.Second,
+	} {
 		if got, err := config.ParseDuration(text); got != want || err != nil {
 			t.Errorf("ParseDuration(%q) = %s, %v; want %s", text, got, err, want)
 		}

@@ -63,7 +63,9 @@ func TestBadInputIsRefusedInLittleMemory(t *testing.T) {
 	} {
 		script := fmt.Sprintf("echo $$ >%s; cd %s; exec %s %s 2>&1", memory.ProcsFile(), dir, harness.Binary(t), command)
 		var out strings.Builder
-		p := harness.Launch(t, harness.Command{Name: "trivet", Path: "/bin/sh", Args: []string{"-c", script}, Env: c.Env(harness.OperatorContext), Stdout: &out})
+		p := harness.Launch(t, harness.Command{
+			Name: "trivet", Path: "/bin/sh", Args: []string{"-c", script}, Env: c.Env(harness.OperatorContext), Stdout: &out,
+		})
 		if code, err := p.Wait(harness.Deadline(t, waitTimeout)); err != nil || code == 0 || !strings.Contains(out.String(), want) {
 			t.Errorf("%s: exit %d, %v, %.300s; want %q", command, code, err, &out, want)
 		}

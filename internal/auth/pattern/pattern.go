@@ -100,7 +100,8 @@ func identity(text, cluster string) (string, error) {
 	start := wildcard.Split(name, 2)[0]
 	switch {
 	case !isRole || name == "" || (!strings.HasPrefix(start, pki.KubernetesPrefix) && !userText.MatchString(start)):
-		return "", refuse("identity", text).WithHint("write ROLE/NAME, such as client/alice or 'client/*', or k8s:USER for a Kubernetes user")
+		return "", refuse("identity", text).
+			WithHint("write ROLE/NAME, such as client/alice or 'client/*', or k8s:USER for a Kubernetes user")
 	case !matches(domain, cluster):
 		return "", refuse(fmt.Sprintf("identity of cluster %q", cluster), text).WithHint("write only %s", errs.ShellQuote(rest))
 	}

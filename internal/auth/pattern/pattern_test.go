@@ -22,11 +22,17 @@ func TestNormalize(t *testing.T) {
 		},
 		"namespace": {" default": "default", "team-[ab]*": "team-[ab]*", "a b": refused, "Shop": refused, "ns/shop": refused, "a|b": refused, "a.*": refused},
 		"workload":  {"deploy/api": "api", "StatefulSets.apps/db": "db", "api:job": "api:job", "svc/api": refused, "pod/db-0": refused, "shop/api": refused},
-		"variable":  {" DB_PASSWORD": "DB_PASSWORD", "spring.*": "spring.*", "a/b": "a_b", "A B": refused, "$A": refused, "A=": refused, "DB_.*": refused, "": refused},
+		"variable": {
+			" DB_PASSWORD": "DB_PASSWORD", "spring.*": "spring.*", "a/b": "a_b",
+			"A B": refused, "$A": refused, "A=": refused, "DB_.*": refused, "": refused,
+		},
 	} {
 		for text, want := range cases {
 			p, list := new(operatorv1.Policy), []string{text}
-			*map[string]*[]string{"identity": &p.Identities, "namespace": &p.Namespaces, "workload": &p.Workloads, "variable": &p.WithheldEnvironment}[kind] = list
+			fields := map[string]*[]string{
+				"identity": &p.Identities, "namespace": &p.Namespaces, "workload": &p.Workloads, "variable": &p.WithheldEnvironment,
+			}
+			*fields[kind] = list
 			err := Normalize(p, "prod")
 			if want == refused {
 				if err == nil || !strings.Contains(err.Error(), "can match no "+kind) {

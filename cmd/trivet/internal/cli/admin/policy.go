@@ -205,8 +205,9 @@ func checkOrder(p *operatorv1.Policy, existing []*operatorv1.Policy) error {
 			first, second = p, other
 		}
 		if other.GetName() != p.GetName() && other.GetOrder() <= p.GetOrder() && pattern.Covers(first, second) {
-			return render.Usagef("policy %q would have no effect: %q comes first and matches all that it does", second.GetName(), first.GetName()).
-				WithHint("set %q with a higher --order than %q, or delete one of them", first.GetName(), second.GetName())
+			broad, hidden := first.GetName(), second.GetName()
+			return render.Usagef("policy %q would have no effect: %q comes first and matches all that it does", hidden, broad).
+				WithHint("set %q with a higher --order than %q, or delete one of them", broad, hidden)
 		}
 	}
 	return nil

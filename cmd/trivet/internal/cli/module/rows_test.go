@@ -173,7 +173,8 @@ func TestSQLAsPeopleSaveIt(t *testing.T) {
 	var out strings.Builder
 	a := fx.NewApp(&out, &out)
 	a.In = strings.NewReader(query)
-	if code := a.Run(t.Context(), []string{"sql", "-", "--context", "shop-operator"}, NewSQLCommand); code != 0 || strings.Join(strings.Fields(out.String()), " ") != "N 1" {
+	code := a.Run(t.Context(), []string{"sql", "-", "--context", "shop-operator"}, NewSQLCommand)
+	if code != 0 || strings.Join(strings.Fields(out.String()), " ") != "N 1" {
 		t.Errorf("a query on standard input: exit %d, %s", code, &out)
 	}
 }
