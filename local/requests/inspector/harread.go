@@ -42,14 +42,14 @@ type harHalf struct {
 	Status                   int
 	Headers, Cookies         harList[capture.Field]
 	Trailers                 harList[capture.Field] `json:"_trailers"`
-	BodySize                 int64
+	BodySize                 float64
 	PostData, Content        harContent
 }
 
 type harContent struct {
 	MimeType, Text, Encoding string
 	RequestEncoding          string `json:"_encoding"`
-	Size                     int64
+	Size                     float64
 	Params                   harList[struct{ Name, Value, FileName string }]
 }
 

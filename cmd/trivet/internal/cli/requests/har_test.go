@@ -128,6 +128,7 @@ func TestExportsAsPeopleSaveThem(t *testing.T) {
 	utf16, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(exportOf(entry))
 	check(t, err)
 	p := serve(html, page)
+	m.want(0, "replay --show "+write(t, exportOf(strings.Replace(entry, `"text":`, `"size":1.0,"text":`, 1))), "Request b.har#1\n")
 	for _, text := range []string{utf16, exportOf(entry, damaged), exportOf(entry, entryFor("https://b.test/", 200, html, "", `,"a":"`+"\xe9"+`"`))} {
 		m.want(0, p.replay(write(t, text))+" --diff", "no difference in 1 request")
 	}

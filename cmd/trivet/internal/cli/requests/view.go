@@ -149,15 +149,22 @@ func newMessageView(m inspector.Message) messageView {
 }
 
 func formatExchange(d inspector.Detail) []string {
-	source := "from " + d.From
+	title := "Request " + d.ID
+	// A browser's file names no workload and no caller, and its time may be missing.
+	if d.Workload != "" {
+		title += fmt.Sprintf(" to %s/%s:%d", d.Namespace, d.Workload, d.Port)
+	}
+	if !d.Start.IsZero() {
+		title += " at " + d.Start.Local().Format(time.DateTime)
+	}
 	if d.ReplayOf != "" {
-		source = "replay of " + d.ReplayOf
+		title += ", replay of " + d.ReplayOf
+	} else if d.From != "" {
+		title += ", from " + d.From
 	}
 	if d.Pod != "" {
-		source += ", caught in pod " + d.Pod
+		title += ", caught in pod " + d.Pod
 	}
-	start := d.Start.Local().Format(time.DateTime)
-	title := fmt.Sprintf("Request %s to %s/%s:%d at %s, %s", d.ID, d.Namespace, d.Workload, d.Port, start, source)
 	return append([]string{title}, formatMessages(d)...)
 }
 
