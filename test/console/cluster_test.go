@@ -70,7 +70,7 @@ func (f *fixture) testIntercepts(t *testing.T) {
 	viewer.awaitText("#workloads [href$=intercepts]", "")
 	viewer.screenshot("workloads")
 	viewer.click("#workloads [href$=intercepts]")
-	viewer.awaitText("#routes", hostile)
+	viewer.awaitText("#routes", "x-dev=(hidden)")
 	viewer.await(`parseFloat(document.querySelector('tr[id$="/reads"] .rate').innerText) > 0`)
 	viewer.screenshot("workload")
 

@@ -88,7 +88,7 @@ func TestCatchAndReplay(t *testing.T) {
 	want("list", true, "catch: status failed, method=POST")
 	// A colleague sees who takes what.
 	if r := c.Trivet(t, harness.OtherClientContext, "list", "deploy/"+harness.Workload); !strings.Contains(r.Out,
-		fmt.Sprintf("(port %d: x-dev=ann)", pooledHTTPPort)) {
+		fmt.Sprintf("(port %d: x-dev=(hidden))", pooledHTTPPort)) {
 		t.Errorf("list = %+v, want the intercept of ann", r)
 	}
 	killRelay(t, c)

@@ -179,6 +179,9 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	case 1:
 		i := s.describeIntercept(root, found[0])
 		i.OtherWorkloads = listOtherWorkloads(root, found[0])
+		if !s.isOwn(ctx, found[0]) {
+			i.HeaderFilters = hideFromStranger(ctx, i.GetHeaderFilters())
+		}
 		return i, nil
 	case 0:
 		return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "intercept %q not found", req.GetName()).

@@ -6,8 +6,10 @@ import (
 	"context"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
+	"trivet/internal/auth/pki"
 	"trivet/internal/http/httpfilter"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -15,6 +17,14 @@ import (
 
 // An interceptConverter returns the public form of an intercept.
 type interceptConverter func(*commandv1.InterceptRow) *operatorv1.Intercept
+
+// hideFromStranger returns header filters as a caller who does not own them may see them. Their values may be credentials.
+func hideFromStranger(ctx context.Context, headers map[string]string) map[string]string {
+	if roles.Caller(ctx).Role == pki.RoleOperator {
+		return httpfilter.HideKey(headers)
+	}
+	return httpfilter.HideValues(headers)
+}
 
 // newInterceptConverter returns a converter that adds the traffic rates if req asks for them.
 func (s *Service) newInterceptConverter(
@@ -24,7 +34,7 @@ func (s *Service) newInterceptConverter(
 	convert := func(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		i := s.describeIntercept(root, row)
 		if row.GetIdentity() != caller {
-			i.HeaderFilters = httpfilter.HideKey(i.GetHeaderFilters())
+			i.HeaderFilters = hideFromStranger(ctx, i.GetHeaderFilters())
 		} else if !row.GetRevoked() {
 			i.IngressUrl = catalog.FindIngressURL(root.WorkloadOf(row.GetSpec()), row.GetSpec())
 		}

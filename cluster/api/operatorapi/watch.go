@@ -114,6 +114,9 @@ func (w *watcher) send(b fsm.Batch) error {
 			out, size = &operatorv1.WatchResponse{Difference: out.GetDifference()}, 0
 		}
 		change := toChange(e)
+		if i := change.GetIntercept(); i != nil {
+			i.HeaderFilters = hideFromStranger(w.stream.Context(), i.GetHeaderFilters())
+		}
 		out.Changes, size = append(out.Changes, change), size+proto.Size(change)
 	}
 	if len(out.GetChanges()) == 0 && !b.Full {

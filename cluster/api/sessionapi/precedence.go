@@ -27,7 +27,7 @@ func (s *Service) listPreceding(root *fsm.Root, row *commandv1.InterceptRow) (pr
 		if extraPort || otherPod || other.GetSpec().GetWiretap() || state != commandv1.Disposition_DISPOSITION_ACTIVE {
 			continue
 		}
-		headers, paths := httpfilter.HideKey(other.GetSpec().GetHeaderFilters()), other.GetSpec().GetPathFilters()
+		headers, paths := httpfilter.HideLiterals(other.GetSpec().GetHeaderFilters()), other.GetSpec().GetPathFilters()
 		precedes := cmp.Or(httpfilter.ShapeOf(headers, paths).Compare(own), cmp.Compare(other.GetId(), row.GetId())) < 0
 		if !precedes || s.cfg.Sessions.APIPortOf(other) == 0 {
 			continue

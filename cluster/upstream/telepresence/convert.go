@@ -12,7 +12,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/roles"
 	"trivet/fsm"
+	"trivet/internal/auth/pki"
 	"trivet/internal/http/appapi"
 	"trivet/internal/http/httpfilter"
 	"trivet/proto/telepresence/manager"
@@ -146,6 +148,11 @@ func (s *Service) interceptInfo(ctx context.Context, row *commandv1.InterceptRow
 		info.Headers, info.Metadata = info.GetSpec().GetHeaderFilters(), info.GetSpec().GetMetadata()
 	}
 	switch viewer {
+	case audienceReader:
+		if caller := roles.Caller(ctx); caller.Role == pki.RoleViewer {
+			hidden := httpfilter.HideValues(row.GetSpec().GetHeaderFilters())
+			info.Spec.HeaderFilters, info.Headers, info.MechanismArgsDesc = hidden, hidden, ""
+		}
 	case audienceAgent:
 		d, _ := fsm.AgentView(row)
 		info.Disposition = manager.InterceptDispositionType(d)

@@ -139,7 +139,7 @@ func (s *Service) foreignIntercept(row *commandv1.InterceptRow) *manager.Interce
 			Agent:           spec.GetWorkload(),
 			WorkloadKind:    spec.GetWorkloadKind(),
 			Mechanism:       spec.GetMechanism(),
-			HeaderFilters:   httpfilter.HideKey(spec.GetHeaderFilters()),
+			HeaderFilters:   httpfilter.HideValues(spec.GetHeaderFilters()),
 			PathFilters:     spec.GetPathFilters(),
 			ContainerName:   spec.GetContainerName(),
 			ContainerPort:   spec.GetContainerPort(),

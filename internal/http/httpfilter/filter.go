@@ -65,6 +65,8 @@ func (f *Filter) Explain(req *http1.Request) string {
 			describeKey(h.text, "the key %s", "%s's key"), KeyName)
 	case req.Get(h.name) == nil:
 		return fmt.Sprintf("needs %s, but the header is missing", h.describe(h.name))
+	case h.text == hiddenPattern:
+		return fmt.Sprintf("may match: only its owner and operators see its pattern for %s", h.name)
 	default:
 		return fmt.Sprintf("needs %s, but the value is %q", h.describe(h.name), req.Get(h.name))
 	}

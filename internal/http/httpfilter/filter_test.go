@@ -75,6 +75,17 @@ func TestHideKey(t *testing.T) {
 	}
 }
 
+func TestHideValues(t *testing.T) {
+	hidden := HideValues(Headers(map[string]string{"x-api-key": Exact("se|cret"), "x-dev": "^secret"}, []string{"GET"}, ""))
+	if got, want := ShapeOf(hidden, nil).String(), "x-api-key=(hidden), x-dev=(hidden), method=GET"; got != want || strings.Contains(fmt.Sprint(hidden), "cret") {
+		t.Errorf("HideValues() = %q, described as %q; want %q", hidden, got, want)
+	}
+	literal := parseValue(hidden["x-api-key"])
+	if !literal.match([]byte("se|cret")) || literal.match([]byte("se")) {
+		t.Error("a hidden value does not select the same requests")
+	}
+}
+
 func TestParseErrors(t *testing.T) {
 	for filter, want := range map[string]string{
 		"a=(b)c(d":                       `value of header "a": missing closing ) at position 5`,

@@ -33,12 +33,43 @@ func HideKey(headers map[string]string) map[string]string {
 	return headers
 }
 
+// hiddenPattern replaces an expression, which no digest can stand for.
+const hiddenPattern = digestMark + "pattern"
+
+// HideLiterals is like [HideKey], but also hides the literal values of headers, which may be credentials.
+func HideLiterals(headers map[string]string) map[string]string {
+	out := Headers(HideKey(headers), nil, "")
+	for name, value := range out {
+		switch p := parseValue(value); {
+		case strings.HasPrefix(name, ":"):
+		case p.kind == kindEqual:
+			out[name] = digest([]byte(p.text))
+		case value == Exact(unquote(value)):
+			out[name] = digest([]byte(unquote(value)))
+		}
+	}
+	return out
+}
+
+// HideValues is like [HideLiterals], but also hides expressions, which then match nothing.
+func HideValues(headers map[string]string) map[string]string {
+	out := HideLiterals(headers)
+	for name, value := range out {
+		if !strings.HasPrefix(name, ":") && !strings.HasPrefix(value, digestMark) {
+			out[name] = hiddenPattern
+		}
+	}
+	return out
+}
+
+func digest(value []byte) string { return fmt.Sprintf("%s%.12x", digestMark, sha256.Sum256(value)) }
+
 func hide(key string) string {
 	user, _, named := strings.Cut(key, "-")
 	if !named {
 		user = "another user"
 	}
-	return fmt.Sprintf("%s%s%.12x", user, digestMark, sha256.Sum256([]byte(key)))
+	return user + digest([]byte(key))
 }
 
 // VisibleKey returns the routing key in header filters, or "" if it is absent or hidden.

@@ -98,13 +98,16 @@ func unquote(expr string) string {
 func (p *pattern) match(b []byte) bool {
 	switch p.kind {
 	case kindEqual:
-		return string(b) == p.text
+		return string(b) == p.text || (p.isHidden() && digest(b) == p.text)
 	case kindPrefix:
 		return p.matchPrefix(b)
 	}
 	// The prefix is much faster than the expression, and rules out most values.
 	return len(b) > 0 && p.matchPrefix(b) && p.re.Match(b)
 }
+
+// isHidden reports whether p comes from [HideValues].
+func (p *pattern) isHidden() bool { return strings.HasPrefix(p.text, digestMark) }
 
 func (p *pattern) matchPrefix(b []byte) bool {
 	return len(b) >= len(p.prefix) && string(b[:len(p.prefix)]) == p.prefix
@@ -125,6 +128,9 @@ func (p *pattern) overlaps(o *pattern) bool {
 
 // describe returns the condition on subject, such as "path=/api/*" or "x-dev~^a".
 func (p *pattern) describe(subject string) string {
+	if p.isHidden() {
+		return subject + "=(hidden)"
+	}
 	switch p.kind {
 	case kindPrefix:
 		return fmt.Sprintf("%s=%s*", subject, p.text)
