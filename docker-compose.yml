@@ -79,11 +79,12 @@ services:
     volumes: [*config, server-3-identity:/identity, server-3-data:/data]
     ports: ["127.0.0.1:${TRIVET_PORT_3:-7423}:7400"]
 
-  # Discovers the engine's containers. Its privileges amount to root on the engine's machine;
+  # Discovers this project's containers. Its privileges amount to root on the engine's machine;
   # deploy/helm/trivet/templates/node.yaml gives the reason for each.
   node-1:
     <<: *container
     command: node --config /etc/trivet/node.yaml
+    environment: {TRIVET_NODE_CONTAINERD_COMPOSE_PROJECT: "${COMPOSE_PROJECT_NAME:?}"}
     user: "0:0"
     pid: host
     cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, DAC_OVERRIDE, DAC_READ_SEARCH, NET_RAW, SETUID, SETGID, KILL, LEASE, SYSLOG]

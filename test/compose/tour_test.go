@@ -45,10 +45,11 @@ func TestComposeUp(t *testing.T) {
 	c.awaitCLI("now 500", "replay --context developer")
 	c.trivet("module deploy exec-snoop")
 	c.run("/bin/true", "--password=laptop")
+	c.run("docker", "run", "--rm", "--name", "outsider", c.run("docker", "inspect", "--format", "{{.Image}}", c.containerID("cli")), "version")
 	c.awaitCLI("cli", "sql", "SELECT DISTINCT workload FROM exec_snoop")
 	// A health check comes later than that program, so the node has dealt with it by then.
 	c.awaitCLI("--check", "sql --since "+time.Now().UTC().Format(time.RFC3339Nano), "SELECT arguments FROM exec_snoop WHERE workload = 'node-1'")
-	if out, err := c.tryTrivet("sql -o jsonl", "SELECT * FROM exec_snoop WHERE pod IS NULL"); err != nil || strings.Contains(out, "{") {
+	if out, err := c.tryTrivet("sql -o jsonl", "SELECT * FROM exec_snoop WHERE pod IS NULL OR pod = 'outsider'"); err != nil || strings.Contains(out, "{") {
 		t.Errorf("the node has recorded programs outside its workloads: %v\n%s", err, out)
 	}
 	if state := c.run("docker", "inspect", "--format", "{{.State.Status}}", c.containerID(leader)); state != "exited" {

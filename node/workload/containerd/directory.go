@@ -166,6 +166,9 @@ func (d *Directory) addContainer(ctx context.Context, r *record) error {
 		}
 	}
 	e.Names, e.PodUID = nameContainer(r), r.Labels[criPodUID]
+	if !d.store.selects(r) {
+		e.Names = Names{Container: r.ID}
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.entries[instance] = e

@@ -114,6 +114,7 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 		}
 		records[i] = &r
 	}
+	records = slices.DeleteFunc(records, func(r *record) bool { return !s.cfg.selects(r) })
 	s.scanListeners(records)
 	for _, r := range records {
 		r.Ports = s.listeners[r.key].merge(r.Ports)

@@ -28,10 +28,16 @@ func isDocker(namespace string) bool { return dockerNamespaces.MatchString(names
 
 // Settings is the containerd section of the node configuration.
 type Settings struct {
-	Address     string   `json:"address" doc:"Path of the containerd socket. On Kubernetes, give the path on the host. By default, a node daemon in a pod or Docker container uses the containerd that started it. Any other node daemon uses the first socket that it finds, in this order: k3s, k0s, MicroK8s, Docker, /run/containerd/containerd.sock."`
-	Namespaces  []string `json:"namespaces" doc:"The containerd namespaces to watch. These are unrelated to the namespaces of workloads. Defaults to k8s.io, moby and default."`
-	HostNetwork bool     `json:"hostNetwork" doc:"Allow intercepting pods on the host network."`
-	Docker      string   `json:"docker" doc:"Socket of the Docker daemon that manages the containers in containerd's moby namespace. Defaults to /run/docker.sock."`
+	Address        string   `json:"address" doc:"Path of the containerd socket. On Kubernetes, give the path on the host. By default, a node daemon in a pod or Docker container uses the containerd that started it. Any other node daemon uses the first socket that it finds, in this order: k3s, k0s, MicroK8s, Docker, /run/containerd/containerd.sock."`
+	Namespaces     []string `json:"namespaces" doc:"The containerd namespaces to watch. These are unrelated to the namespaces of workloads. Defaults to k8s.io, moby and default."`
+	HostNetwork    bool     `json:"hostNetwork" doc:"Allow intercepting pods on the host network."`
+	Docker         string   `json:"docker" doc:"Socket of the Docker daemon that manages the containers in containerd's moby namespace. Defaults to /run/docker.sock."`
+	ComposeProject string   `json:"composeProject,omitempty" doc:"If set, only the containers of this Compose project are workloads."`
+}
+
+// selects reports whether a container, which must have Docker's labels by now, may be a workload.
+func (s *Settings) selects(r *record) bool {
+	return s.ComposeProject == "" || r.Labels[composeProject] == s.ComposeProject
 }
 
 // SetDefaults fills in unset fields.
