@@ -171,10 +171,7 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 		}
 	}
 	found = prefer(found, func(row *commandv1.InterceptRow) bool { return s.isOwn(ctx, row) })
-	found = prefer(found, func(row *commandv1.InterceptRow) bool {
-		return row.GetOwnerState() != commandv1.OwnerState_OWNER_STATE_AWAY && !row.GetRevoked() &&
-			row.GetDisposition() != commandv1.Disposition_DISPOSITION_AGENT_ERROR
-	})
+	found = prefer(found, isLive)
 	switch len(found) {
 	case 1:
 		i := s.describeIntercept(root, found[0])
@@ -193,6 +190,11 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	}
 	return nil, errs.Errorf(codes.FailedPrecondition, "%d intercepts are named %q", len(found), req.GetName()).
 		WithHint("use one of these IDs: %s", strings.Join(ids, ", "))
+}
+
+func isLive(row *commandv1.InterceptRow) bool {
+	return row.GetOwnerState() != commandv1.OwnerState_OWNER_STATE_AWAY && !row.GetRevoked() &&
+		row.GetDisposition() != commandv1.Disposition_DISPOSITION_AGENT_ERROR
 }
 
 // prefer returns the rows that match, or all of them if none does.

@@ -77,7 +77,8 @@ func TestHideKey(t *testing.T) {
 
 func TestHideValues(t *testing.T) {
 	hidden := HideValues(Headers(map[string]string{"x-api-key": Exact("se|cret"), "x-dev": "^secret"}, []string{"GET"}, ""))
-	if got, want := ShapeOf(hidden, nil).String(), "x-api-key=(hidden), x-dev=(hidden), method=GET"; got != want || strings.Contains(fmt.Sprint(hidden), "cret") {
+	const want = "x-api-key=(hidden), x-dev=(hidden), method=GET"
+	if got := ShapeOf(hidden, nil).String(); got != want || strings.Contains(fmt.Sprint(hidden), "cret") {
 		t.Errorf("HideValues() = %q, described as %q; want %q", hidden, got, want)
 	}
 	literal := parseValue(hidden["x-api-key"])
