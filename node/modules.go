@@ -27,9 +27,10 @@ type ModulesConfig struct {
 	Enabled       bool     `json:"enabled,omitempty" doc:"Run modules on this node. Requires modules.trust or modules.allowUnsigned."`
 	Trust         []string `json:"trust,omitempty" doc:"Public key files of trusted module signers. If you list any keys, every module must be signed with one of them."`
 	AllowUnsigned bool     `json:"allowUnsigned,omitempty" doc:"Allow modules.trust to be empty. If that list is empty, the node does not check module signatures."`
+	TrustBuiltin  bool     `json:"trustBuiltin,omitempty" doc:"Run the modules that are built into this node's binary without a signature, even if modules.trust lists keys."`
 	MaxMemoryMiB  uint32   `json:"maxMemoryMiB,omitempty" doc:"Maximum total memory of all modules, including their eBPF maps, in MiB. Requires ownCgroup. Defaults to half of the node daemon's cgroup memory limit, or to 2048 if the daemon has no limit."`
 	Network       string   `json:"network,omitempty" doc:"Path of the network namespace whose interfaces are visible to modules, such as /proc/1/ns/net. Defaults to the node daemon's network namespace."`
-	WorkloadsOnly bool     `json:"workloadsOnly,omitempty" doc:"Record only processes that belong to a workload. If false, modules record every process in the node daemon's PID namespace."`
+	WorkloadsOnly bool     `json:"workloadsOnly,omitempty" doc:"Record only processes that belong to a workload, and refuse modules that cannot tell them from others. If false, modules record every process in the node daemon's PID namespace."`
 	module.SinkSettings
 }
 
@@ -103,6 +104,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			StateDir:        in.cfg.StateDir,
 			Limits:          in.cfg.Modules.Limits,
 			TrustedKeys:     in.cfg.Modules.Trust,
+			TrustBuiltin:    in.cfg.Modules.TrustBuiltin,
 			Sinks:           in.cfg.Modules.SinkSettings,
 			WorkerCommand:   func() *exec.Cmd { return childCommand(nil, moduleProcess) },
 			ProfilerCommand: limited.profilerCommand,

@@ -5,10 +5,12 @@ package demo
 import (
 	"context"
 	_ "embed"
+	"errors"
 	"fmt"
 	"os"
 
 	"trivet/dev/devenv"
+	"trivet/internal/module/modbundle"
 	"trivet/modules"
 )
 
@@ -35,7 +37,7 @@ var brokenGuest []byte
 var savedEvents []byte
 
 func (d *demo) runModule(ctx context.Context) error {
-	if err := d.writeBrokenVersion(); err != nil {
+	if err := d.writeBrokenVersion(ctx); err != nil {
 		return err
 	}
 	d.say("In %s, eBPF copies what programs log, and a WebAssembly guest counts the lines by pattern.", logModule)
@@ -46,7 +48,7 @@ func (d *demo) runModule(ctx context.Context) error {
 	return d.rollOut(ctx)
 }
 
-func (d *demo) writeBrokenVersion() error {
+func (d *demo) writeBrokenVersion(ctx context.Context) error {
 	b, err := modules.Bundle(logModule)
 	if err != nil {
 		return err
@@ -61,7 +63,11 @@ func (d *demo) writeBrokenVersion() error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(d.env.Path(brokenFile), packed, 0o600)
+	signature, err := d.env.SignModule(ctx, modbundle.DigestOf(packed))
+	if err == nil && signature != nil {
+		err = os.WriteFile(d.env.Path(brokenFile+".sig"), signature, 0o600)
+	}
+	return errors.Join(err, os.WriteFile(d.env.Path(brokenFile), packed, 0o600))
 }
 
 func (d *demo) rollOut(ctx context.Context) error {

@@ -36,7 +36,8 @@ func (e *Env) startEmptyNode(ctx context.Context) error {
 	e.emptyNode = e.NewProcess(name, "node", "--config", e.ConfigPath(name))
 	e.emptyNode.AdminAddr = addrs[0]
 	conf := e.newNodeConfig(name, addrs[0], e.ConfigPath(workloads))
-	conf.Modules = node.ModulesConfig{Enabled: true, AllowUnsigned: true, WorkloadsOnly: true}
+	conf.Modules = node.ModulesConfig{Enabled: true, WorkloadsOnly: true}
+	e.trustModules(&conf.Modules)
 	if err := errors.Join(e.SaveConfig(name, conf), e.SaveConfig(workloads, workloadsFile{Workloads: []workloadEntry{}})); err != nil {
 		return err
 	}

@@ -62,9 +62,9 @@ type Options struct {
 	// Programs and Containers, if either is set, select the user's own workloads instead.
 	Programs   []Program
 	Containers *containerd.Settings
-	// Modules lets the node run modules, including unsigned ones.
+	// Modules lets the node run modules. With a Root, those that are not built in need its signature.
 	Modules bool
-	// AllowPrivileged lets it run privileged ones too, which gives root to whoever can read Dir.
+	// AllowPrivileged lets it run privileged ones too.
 	AllowPrivileged bool
 	// WorkloadsOnly keeps the node from recording the other programs on this machine.
 	WorkloadsOnly bool
@@ -413,10 +413,10 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 	conf.Debug = debug.Settings{Enabled: true, AllowOperators: true}
 	conf.Modules = node.ModulesConfig{
 		Enabled:       o.Modules,
-		AllowUnsigned: o.Modules,
 		WorkloadsOnly: o.WorkloadsOnly,
 		Limits:        modpolicy.Limits{AllowPrivileged: o.AllowPrivileged},
 	}
+	e.trustModules(&conf.Modules)
 	if err := e.generateConfig(NodeName, conf); err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ func FindProcess(dir, name string) (p Process, err error) {
 	}
 	p.name = name
 	p.PID, err = launch.ReadPIDFile(filepath.Join(dir, name+".pid"))
-	link, _ := os.Readlink(filepath.Join(dir, RootLink)) // there is none without sudo
+	link, _ := os.Readlink(filepath.Join(dir, devdir.RootLink)) // there is none without sudo
 	// The user can change the link, so it only chooses among this user's directories in rootStates.
 	if state := filepath.Base(link); errors.Is(err, fs.ErrNotExist) && strings.HasPrefix(state, rootStatePrefix(os.Getuid())) {
 		p.rootDir = filepath.Join(rootStates, state)

@@ -7,6 +7,7 @@ package devenv
 
 import (
 	"context"
+	"crypto/ed25519"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,14 +20,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/auth/provision"
+	"trivet/internal/devdir"
+	"trivet/internal/module/modbundle"
 )
 
-const (
-	// RootCommand is the hidden command that calls [ServeRoot].
-	RootCommand = "dev-root"
-	// RootLink leads from an environment's directory to the logs and PID files of the processes that a [Root] runs.
-	RootLink = "root"
-)
+// RootCommand is the hidden command that calls [ServeRoot].
+const RootCommand = "dev-root"
 
 // A Root is a child process that keeps the privileges which its parent gives up. It ends with its parent.
 type Root struct {
@@ -42,8 +41,10 @@ type owner struct {
 	Dir      string
 }
 
-// A rootRequest asks for the start of a node. Only the first one, for [NodeName], has the other fields.
+// A rootRequest asks for a signature, or for the start of a node. Only the first one, for [NodeName], has the last fields.
 type rootRequest struct {
+	Sign *modbundle.Digest
+
 	Node string
 	// Credentials has the contents of the node's credentials directory, by file name.
 	Credentials map[string][]byte
@@ -55,9 +56,10 @@ type rootRequest struct {
 }
 
 type rootReply struct {
-	Info  NodeInfo
-	Dir   string
-	Error string
+	Info      NodeInfo
+	Dir       string
+	Signature []byte
+	Error     string
 }
 
 // StartRoot starts a Root for [Options.Root]. It prints the progress of its part to standard error.
@@ -109,18 +111,31 @@ func (e *Env) startRoot(ctx context.Context, o Options) error {
 		return err
 	}
 	e.NodeInfo = reply.Info
-	return os.Symlink(reply.Dir, e.Path(RootLink))
+	return os.Symlink(reply.Dir, e.Path(devdir.RootLink))
 }
 
 // askRoot adds the node's credentials to req, and waits until that node is ready.
 func (e *Env) askRoot(ctx context.Context, req rootRequest) (reply rootReply, err error) {
-	defer context.AfterFunc(ctx, func() { e.root.requests.Close() })()
 	req.Credentials, err = readFiles(e.Path(provision.NodesDir, req.Node))
 	if err != nil {
 		return reply, err
 	}
-	if err := errors.Join(json.NewEncoder(e.root.requests).Encode(req), e.root.replies.Decode(&reply)); err != nil {
-		return reply, fmt.Errorf("start %s as root: %w", req.Node, err)
+	return e.root.call(ctx, req)
+}
+
+// SignModule returns the signature that the nodes need for a module that is not built in, or nil if they need none.
+func (e *Env) SignModule(ctx context.Context, digest modbundle.Digest) ([]byte, error) {
+	if e.root == nil {
+		return nil, nil
+	}
+	reply, err := e.root.call(ctx, rootRequest{Sign: &digest})
+	return reply.Signature, err
+}
+
+func (r *Root) call(ctx context.Context, req rootRequest) (reply rootReply, _ error) {
+	defer context.AfterFunc(ctx, func() { r.requests.Close() })()
+	if err := errors.Join(json.NewEncoder(r.requests).Encode(req), r.replies.Decode(&reply)); err != nil {
+		return reply, fmt.Errorf("ask the process that runs the node as root: %w", err)
 	}
 	if reply.Error != "" {
 		return reply, errors.New(reply.Error)
@@ -163,7 +178,9 @@ func ServeRoot(ctx context.Context, in io.Reader, out io.Writer, progress func(f
 			return s.close()
 		case req := <-requests:
 			var reply rootReply
-			if err := s.start(ctx, req); err != nil {
+			if req.Sign != nil {
+				reply.Signature = modbundle.Sign(s.moduleKey, *req.Sign)
+			} else if err := s.start(ctx, req); err != nil {
 				reply.Error = err.Error()
 			}
 			reply.Info, reply.Dir = s.env.NodeInfo, s.env.Dir
@@ -176,6 +193,7 @@ type rootServer struct {
 	env         *Env
 	supervising *errgroup.Group
 	state       io.Closer // nil until it is open
+	moduleKey   ed25519.PrivateKey
 	isTemporary bool
 }
 
@@ -202,6 +220,9 @@ func (s *rootServer) start(ctx context.Context, req rootRequest) (err error) {
 	e.removeLeftovers()
 	if err := e.saveCredentials(req); err != nil {
 		return err
+	}
+	if s.moduleKey, err = e.openModuleKey(); err != nil {
+		return fmt.Errorf("create the key for modules: %w", err)
 	}
 	err = e.startNodeAndWorkloads(ctx, req.Options)
 	for _, p := range e.Procs() {

@@ -4,6 +4,7 @@ package devenv
 
 import (
 	"context"
+	"crypto/ed25519"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -14,7 +15,9 @@ import (
 
 	"trivet/internal/auth/provision"
 	"trivet/internal/devdir"
+	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/fsutil"
+	"trivet/node"
 )
 
 const (
@@ -22,6 +25,8 @@ const (
 	rootStates = "/var/lib/trivet-dev"
 	// ownerFile, in such a directory, has the path of the environment's own directory.
 	ownerFile = "owner"
+	// publicSuffix turns the name of a private key into that of its public key.
+	publicSuffix = ".pub"
 )
 
 // rootStatePrefix returns the start of the names of a user's directories in rootStates.
@@ -69,6 +74,32 @@ func (e *Env) saveCredentials(req rootRequest) error {
 		}
 	}
 	return err
+}
+
+// openModuleKey returns the key with which root approves modules, and creates it if necessary. Any program of
+// the user can reach the servers, and a module can read the memory of every process.
+func (e *Env) openModuleKey() (ed25519.PrivateKey, error) {
+	path := e.Path(devdir.ModuleKeyFile)
+	private, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		var public []byte
+		if private, public, err = modbundle.NewKey(); err == nil {
+			err = errors.Join(fsutil.WriteFile(path+publicSuffix, public, 0o644), fsutil.WriteFile(path, private, 0o600))
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return modbundle.ParsePrivateKey(private)
+}
+
+// trustModules sets which modules a node runs.
+func (e *Env) trustModules(conf *node.ModulesConfig) {
+	if e.user == nil {
+		conf.AllowUnsigned = conf.Enabled
+	} else {
+		conf.Trust, conf.TrustBuiltin = []string{e.Path(devdir.ModuleKeyFile + publicSuffix)}, true
+	}
 }
 
 // share lets the user of sudo read a log. The user cannot replace it, because the directory is root's.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/dev/launch"
+	"trivet/internal/devdir"
 	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/retry"
 )
@@ -27,7 +28,7 @@ func DownFile(dir, process string) string { return filepath.Join(dir, process+".
 func (e *Env) removeLeftovers() {
 	entries, _ := os.ReadDir(e.Dir) // the next write reports any problem
 	for _, entry := range entries {
-		if name := entry.Name(); name == RootLink || filepath.Ext(name) == ".down" || filepath.Ext(name) == ".pid" {
+		if name := entry.Name(); name == devdir.RootLink || filepath.Ext(name) == ".down" || filepath.Ext(name) == ".pid" {
 			_ = os.Remove(e.Path(name))
 		}
 	}

@@ -19,7 +19,14 @@ const (
 	ContextFile = "context.yaml"
 	// ProxiesFile is a JSON object with the URL of the proxy for each port of localhost that has one.
 	ProxiesFile = "proxies.json"
+	// RootLink leads to the files of the processes that run as root under sudo.
+	RootLink = "root"
+	// ModuleKeyFile, behind RootLink, has the key for modules that are not built in. Only root can read it.
+	ModuleKeyFile = "module.key"
 )
+
+// ModuleKey returns the path of the [ModuleKeyFile] for a cluster's directory.
+func ModuleKey(dir string) string { return filepath.Join(dir, RootLink, ModuleKeyFile) }
 
 // Default returns trivet/dev under $XDG_STATE_HOME or ~/.local/state, or "" if neither is known.
 func Default(getenv func(string) string) string {

@@ -31,6 +31,7 @@ import (
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/netns"
+	"trivet/modules"
 	"trivet/node/module/deploy"
 	"trivet/node/module/worker"
 	"trivet/node/observe/peernames"
@@ -57,7 +58,9 @@ type Config struct {
 	// TrustedKeys lists the public key files of trusted module signers. If it is
 	// empty, signatures are not checked.
 	TrustedKeys []string
-	Sinks       SinkSettings
+	// TrustBuiltin exempts the built-in modules.
+	TrustBuiltin bool
+	Sinks        SinkSettings
 	// Limits holds the ceilings for modules.
 	Limits modpolicy.Limits
 	// WorkerCommand returns an unstarted command that calls [worker.Run].
@@ -118,10 +121,11 @@ func Run(ctx context.Context, cfg Config) error {
 	agent, err := deploy.New(deploy.Config{
 		Actors:  cfg.Actors,
 		Trusted: trusted,
+		Exempt:  func(b *modbundle.Bundle) bool { return cfg.TrustBuiltin && modules.IsBuiltin(b) },
 		Fetch: func(ctx context.Context, digest modbundle.Digest) ([]byte, []byte, error) {
 			return fetchBundle(ctx, cfg.Pool, digest)
 		},
-		Check:   workers.Check,
+		Check:   runner.check,
 		Prepare: runner.prepare,
 		Start:   runs.Track(runner.start),
 		OnDesiredState: func(desired *nodev1.DesiredModules) {

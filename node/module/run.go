@@ -45,6 +45,8 @@ type run struct {
 	manifest  *modbundle.Manifest
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
+
+	releaseFilter func()
 }
 
 func (r *run) Done() <-chan struct{} { return r.done }
@@ -118,11 +120,40 @@ func (t *table) append(rows rowset.Block) {
 	}
 }
 
-func (r *run) closeTables() {
+func (r *run) release() {
+	r.releaseFilter()
 	for _, t := range r.tables {
 		t.lookup.Close()
 		t.sinks.Close()
 	}
+}
+
+// openFilter returns the filter of a worker, which lasts until release is called. It also fails if a table
+// of the module cannot be filtered.
+func (r *runner) openFilter(b *modbundle.Bundle) (_ worker.Filter, release func(), _ error) {
+	f, err := r.pods.OpenFilter()
+	if err != nil || f == nil {
+		return worker.Filter{}, func() {}, err
+	}
+	for _, m := range b.Manifest.Split() {
+		lookup, err := r.pods.Open(m)
+		if err != nil {
+			f.Close()
+			return worker.Filter{}, nil, err
+		}
+		lookup.Close()
+	}
+	return worker.Filter{Includes: f.Includes, Strict: f.IsStrict()}, f.Close, nil
+}
+
+// check is [deploy.Config.Check].
+func (r *runner) check(ctx context.Context, b *modbundle.Bundle) error {
+	filter, release, err := r.openFilter(b)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return r.workers.Check(ctx, b, filter)
 }
 
 // prepare is [deploy.Config.Prepare].
@@ -133,24 +164,33 @@ func (r *runner) prepare(ctx context.Context, b *modbundle.Bundle) error {
 		return err
 	}
 	context.AfterFunc(ctx, lookup.Close)
-	return r.workers.Prepare(ctx, b)
+	filter, release, err := r.openFilter(b)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return r.workers.Prepare(ctx, b, filter)
 }
 
 // start is a [deploy.StartFunc].
 func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Running, err error) {
-	current := &run{manifest: b.Manifest, done: make(chan struct{})}
+	filter, release, err := r.openFilter(b)
+	if err != nil {
+		return nil, err
+	}
+	current := &run{manifest: b.Manifest, releaseFilter: release, done: make(chan struct{})}
 	var sinks []func(rowset.Block)
 	for _, m := range b.Manifest.Split() {
 		t, err := r.openTable(m)
 		if err != nil {
-			current.closeTables()
+			current.release()
 			return nil, err
 		}
 		current.tables, sinks = append(current.tables, t), append(sinks, t.append)
 	}
-	current.Worker, err = r.workers.Start(ctx, b, sinks...)
+	current.Worker, err = r.workers.Start(ctx, b, filter, sinks...)
 	if err != nil {
-		current.closeTables()
+		current.release()
 		return nil, err
 	}
 	began := time.Now()
@@ -164,7 +204,7 @@ func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Runni
 	go func() {
 		defer close(current.done)
 		defer wg.Wait()
-		defer current.closeTables()
+		defer current.release()
 		r.recordLosses(ctx, current, began)
 		for _, t := range current.tables {
 			r.recordStop(current, t.name)

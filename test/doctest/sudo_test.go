@@ -97,8 +97,12 @@ func TestDevUnderSudoGivesNoRoot(t *testing.T) {
 	u.await(dev, "Press Ctrl-C")
 	u.runOnce("trivet module init requests; trivet module init exits; trivet module deploy requests; trivet module list", "requests  1.0.0")
 	u.runOnce("! trivet module deploy exits", "a directory needs ./")
-	u.runOnce("trivet module deploy ./exits --bake 0; ! trivet module deploy exits", "a directory needs ./")
-	const deployPrivileged = "trivet module deploy ./exits --privileged --bake 0"
+	u.runOnce("! trivet module deploy ./exits", "run this command with sudo")
+	// A command that does not recognize the cluster leaves the refusal to the node.
+	u.runOnce("cp "+stateDir+"/context.yaml .; ! XDG_STATE_HOME=/none TRIVET_CONFIG=context.yaml trivet module deploy ./exits", "is not signed")
+	u.runOnce("trivet module deploy exec-snoop --param max_arguments=0", "is deployed")
+	u.runOnce("sudo trivet module deploy ./exits --bake 0; ! trivet module deploy exits", "a directory needs ./")
+	const deployPrivileged = "sudo trivet module deploy ./exits --privileged --bake 0"
 	u.runOnce("! "+deployPrivileged, "modules.allowPrivileged is off")
 
 	// The victim has even the arguments of a part of the shop.
@@ -119,5 +123,20 @@ func TestDevUnderSudoGivesNoRoot(t *testing.T) {
 	dev = u.launch(nonroot.Args(), "exec sudo trivet dev --servers 1 --allow-privileged")
 	u.await(dev, "Press Ctrl-C")
 	u.run(deployPrivileged, "is deployed")
+	u.stop(dev, syscall.SIGTERM)
+}
+
+func TestGuestUnderDevGetsOnlyWorkloads(t *testing.T) {
+	u := newSudoer(t)
+	dev := u.launch(nonroot.Args(), "exec sudo trivet dev --servers 1")
+	u.await(dev, "Press Ctrl-C")
+	u.runOnce(`trivet module init exits --wasm; sed -i 's/\*e = event;/& trivet_log(e->command);/' exits/logic.c
+		sudo trivet module deploy ./exits --bake 0`, "is deployed")
+	// The shop's exit comes last, so the guest would have logged the others by then.
+	u.runOnce("/bin/true; sudo /bin/true; trivet dev kill inventory", "killed inventory")
+	u.run("trivet module status exits", "0.1.0: trivet")
+	u.runOnce("! grep 'worker output' "+stateDir+"/root/node-1.log | grep -v 'line.\\{1,3\\}trivet'", "")
+
+	u.runOnce("sed -i /TRIVET_GUEST_EVENT/d exits/program.bpf.c; ! sudo trivet module deploy ./exits", "name no process")
 	u.stop(dev, syscall.SIGTERM)
 }

@@ -53,7 +53,7 @@ func start(t *testing.T, b *modbundle.Bundle, sinks ...func(rowset.Block)) *work
 		Logger:  slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
 	t.Cleanup(host.Close)
-	w, err := host.Start(t.Context(), b, sinks...)
+	w, err := host.Start(t.Context(), b, worker.Filter{}, sinks...)
 	if errs.Reason(err) == ebpf.ReasonSupport {
 		t.Skipf("SKIP reason: %v", err)
 	}

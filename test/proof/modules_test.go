@@ -54,8 +54,9 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 	router := sink.NewRouter(rows)
 	workers := worker.New(worker.Config{Command: func() *exec.Cmd { return exec.Command(binary, "node", "module") }, Logger: logger})
 	t.Cleanup(workers.Close)
-	m := deploytest.Connect(t, deploy.Config{Check: workers.Check, Start: func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
-		w, err := workers.Start(ctx, b, router.Open(sink.Schema{Module: b.Manifest.Name, Columns: b.Manifest.Schema()}).Append)
+	check := func(ctx context.Context, b *modbundle.Bundle) error { return workers.Check(ctx, b, worker.Filter{}) }
+	m := deploytest.Connect(t, deploy.Config{Check: check, Start: func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+		w, err := workers.Start(ctx, b, worker.Filter{}, router.Open(sink.Schema{Module: b.Manifest.Name, Columns: b.Manifest.Schema()}).Append)
 		if err != nil {
 			return nil, err
 		}

@@ -46,6 +46,8 @@ type Config struct {
 	Fetch func(ctx context.Context, digest modbundle.Digest) (raw, signature []byte, err error)
 	// Trusted lists the signing keys. If it is empty, signatures are not checked.
 	Trusted []ed25519.PublicKey
+	// Exempt, if set, reports whether a bundle needs no signature.
+	Exempt func(*modbundle.Bundle) bool
 	// Prepare, if set, does the slow part of the next Start of b, while the version that b replaces still
 	// runs. ctx lasts until that Start has returned or will not be called.
 	Prepare func(ctx context.Context, b *modbundle.Bundle) error
@@ -199,12 +201,13 @@ func (a *Agent) fetchBundle(ctx context.Context, assigned string) (*modbundle.Bu
 	if got := modbundle.DigestOf(raw); got != digest {
 		return nil, errs.Errorf(codes.DataLoss, "fetched bundle has digest %s, want %s", got, digest)
 	}
+	b, err := modbundle.Open(raw)
+	isExempt := func() bool { return err == nil && a.cfg.Exempt != nil && a.cfg.Exempt(b) }
 	if len(a.cfg.Trusted) > 0 {
-		if _, err := modbundle.Verify(a.cfg.Trusted, digest, signature); err != nil {
-			return nil, err
+		if _, untrusted := modbundle.Verify(a.cfg.Trusted, digest, signature); untrusted != nil && !isExempt() {
+			return nil, untrusted
 		}
 	}
-	b, err := modbundle.Open(raw)
 	if err == nil && len(b.Objects) == 0 {
 		return nil, errs.Errorf(codes.Unimplemented, "module %q contains only BCC source, which trivet nodes cannot compile",
 			b.TricorderModule().GetName()).WithHint("deploy it with `trivet module deploy`, without --source-only")

@@ -79,6 +79,7 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 		return nil, err
 	}
 	p := &Probe{manifest: b.Manifest, spec: *spec, host: l.Host, types: l.types, isBuiltin: modules.HasObject(object)}
+	p.GuestSubject = findSubjectFields(spec)
 	if err := p.selectPrograms(spec); err != nil {
 		return nil, err
 	}

@@ -27,6 +27,8 @@ type Probe struct {
 	Outputs []*Output
 	// LossUnknown reports that the programs can lose events without counting them.
 	LossUnknown bool
+	// GuestSubject is nil unless the guest's events name their process.
+	GuestSubject *SubjectFields
 	// Warn, if set before Attach, receives degradations. Messages can repeat.
 	Warn func(message string)
 

@@ -16,8 +16,8 @@ type Counters struct {
 	// Dropped counts events lost to a full buffer, to sampling or to the kernel's
 	// recursion protection. Failed counts events that could not be converted to rows.
 	Dropped, Failed uint64
-	// Filtered counts events that the programs discarded on purpose, and events of
-	// other types in a shared buffer.
+	// Filtered counts events that the programs discarded on purpose, events of
+	// other types in a shared buffer, and those that [Config.Includes] kept from the guest.
 	Filtered uint64
 	// Processed counts events that were converted to rows or consumed by the guest.
 	Processed uint64
@@ -66,7 +66,7 @@ func (i *Instance) Counters() Counters {
 
 // countUndelivered updates the counts of the events that never reach the converter.
 func (i *Instance) countUndelivered() {
-	lost, filtered := i.misses, i.otherTypes
+	lost, filtered := i.misses, i.rejected
 	for _, o := range i.outputs {
 		stats := o.Events.Stats()
 		if stats.Overflowed && i.probe.LossUnknown {

@@ -44,6 +44,11 @@ func (i *Instance) listTasks() []task {
 	}
 	add(mapCheckInterval, func() error { i.probe.CheckMaps(); return nil })
 	add(tickInterval, i.tick)
+	if g := i.outputs[0].gate; g != nil {
+		// A late admission loses events. After a late exclusion, the node still omits the rows.
+		add(flushInterval, func() error { g.forget(false); return nil })
+		add(tickInterval, func() error { g.forget(true); return nil })
+	}
 	add(flushInterval, func() error { i.countUndelivered(); return i.flush() })
 	return tasks
 }
@@ -102,8 +107,8 @@ func (i *Instance) readEvents(deadline time.Time) (err error) {
 			if monotonic != 0 {
 				o.rows.decoder.SetTime(monotonic)
 			}
-			if o.onlySize != 0 && len(event) != o.onlySize {
-				i.otherTypes++
+			if (o.onlySize != 0 && len(event) != o.onlySize) || !o.gate.admits(event) {
+				i.rejected++
 				return true
 			}
 			if o.put(event) {
@@ -231,7 +236,9 @@ func (i *Instance) iterate(program string) error {
 			events.Split(splitRecords(o.rows.size))
 		}
 		for err == nil && events.Scan() {
-			if !o.put(events.Bytes()) {
+			if !o.gate.admits(events.Bytes()) {
+				i.rejected++
+			} else if !o.put(events.Bytes()) {
 				err = i.flushAndPut(o, events.Bytes())
 			}
 		}

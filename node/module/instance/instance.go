@@ -54,6 +54,10 @@ type Config struct {
 	Symbols row.Symbols
 	// Events, if set, receives the encoded calls of the guest for [Replay], on the same goroutine as Sink.
 	Events io.Writer
+	// Includes, if set, selects the events that reach the guest. It may block. With Strict, a
+	// guest whose events name no process is refused, and otherwise it gets all.
+	Includes func(ebpf.Subject) bool
+	Strict   bool
 	// CacheDir is as in [wasm.Options]. It is used only before Confine.
 	CacheDir string
 	// Prepared, if set, is called by Start when only attaching the programs is left. It may block.
@@ -82,8 +86,8 @@ type Instance struct {
 	misses    uint64
 	hasFailed bool // a conversion has failed
 	drained   bool // the next tick is the last
-	// otherTypes counts the events that mixed framing has filtered out.
-	otherTypes uint64
+	// rejected counts the events that no output has accepted.
+	rejected uint64
 	// callTime is the result of readCallTime.
 	callTime time.Duration
 	// clockOrigin is when callTime was 0.
@@ -158,7 +162,10 @@ func prepare(ctx context.Context, cfg Config) (_ *Instance, err error) {
 		clock, i.callTime = i.readCallTime, readMonotonic()
 		i.clockOrigin = time.Now().Add(-i.callTime)
 	}
-	if err := i.compileGuest(ctx, clock); err != nil {
+	if err = i.openGate(); err == nil {
+		err = i.compileGuest(ctx, clock)
+	}
+	if err != nil {
 		return nil, errors.Join(err, i.release())
 	}
 	return i, nil
@@ -192,6 +199,7 @@ type output struct {
 	rows      rowBuffer
 	entries   *row.Table // nil unless the source is polled
 	onlySize  int        // the size of the events that mixed framing accepts, or 0
+	gate      *gate      // nil unless it feeds a guest that must not get all events
 	// The converter has received all events from before readUntil. It will have received those
 	// from before markedAt after another unread bytes. The times come from readMonotonic.
 	readUntil, markedAt time.Duration

@@ -55,9 +55,10 @@ func TestBadModules(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := deploytest.Connect(t, deploy.Config{
-		Trusted: []ed25519.PublicKey{public}, Check: h.Check,
+		Trusted: []ed25519.PublicKey{public},
+		Check:   func(ctx context.Context, b *modbundle.Bundle) error { return h.Check(ctx, b, Filter{}) },
 		Start: func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
-			w, err := h.Start(ctx, b, func(rowset.Block) {
+			w, err := h.Start(ctx, b, Filter{}, func(rowset.Block) {
 				if b.Manifest.Name == "good" {
 					select {
 					case rows <- struct{}{}:
@@ -165,7 +166,7 @@ func TestBadModules(t *testing.T) {
 
 func TestPanicReachesTheUser(t *testing.T) {
 	b := open(t, bundle(t, "bad", burstObject, burstProgram, []byte("\x00asm\x01\x00\x00\x00")))
-	if err := newHost(t, panickingArg).Check(t.Context(), b); !errtest.Is(err, "ABORTED: worker crashed: panic: planted") {
+	if err := newHost(t, panickingArg).Check(t.Context(), b, Filter{}); !errtest.Is(err, "ABORTED: worker crashed: panic: planted") {
 		t.Errorf("Check() = %v, want the panic", err)
 	}
 }

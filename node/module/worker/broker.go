@@ -23,6 +23,8 @@ import (
 	"trivet/rowset"
 )
 
+var errExcluded = errors.New("the process is excluded")
+
 // A broker performs privileged operations for one worker. It takes kernel objects as
 // descriptors, which a worker cannot forge, and targets from its own manifest.
 type broker struct {
@@ -38,6 +40,9 @@ type broker struct {
 	// These belong to serve.
 	pending   []*uprobe.Probe
 	iterators []*os.File
+
+	// includes is [Filter.Includes].
+	includes atomic.Pointer[func(cgroup uint64, pid uint32) bool]
 
 	sealed  atomic.Bool
 	counter atomic.Pointer[ebpf.Counter] // closed by the Worker
@@ -106,6 +111,10 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		err = b.seal(ctx)
 	case opDetach:
 		b.detach()
+	case opIncludes:
+		if !(*b.includes.Load())(req.Subject.Cgroup, req.Subject.PID) {
+			err = errExcluded
+		}
 	case opOpen:
 		return b.opener.Open(req.File)
 	case opIterate:
@@ -150,6 +159,8 @@ func (b *broker) permits(req call) bool {
 		return declared && programs[req.Program].IteratesNamespaces()
 	case opSeal:
 		return setup
+	case opIncludes:
+		return b.includes.Load() != nil
 	case opOpen:
 		// Only a module with a stack column needs files, for their symbols.
 		return slices.ContainsFunc(slices.Concat(b.schemas...), func(c rowset.Column) bool { return c.Type == rowset.Stack })

@@ -71,7 +71,7 @@ func TestPolicy(t *testing.T) {
 		{module("unchecked", ""), ebpf.ReasonRejected, "policy.bpf.c:32 (`return *value + 1;`)"},
 		{module("weak_kfunc", "privileged: true"), ebpf.ReasonSupport, "kfunc no_such_kfunc at policy.bpf.c:26"},
 	} {
-		err := h.Check(t.Context(), c.bundle)
+		err := h.Check(t.Context(), c.bundle, Filter{})
 		if !errtest.Is(err, c.reason) || !strings.Contains(fmt.Sprint(err), c.text) {
 			t.Errorf("Check(%v) = %v, want %s with %q", c.bundle.Manifest.Programs, err, c.reason, c.text)
 		}
@@ -79,9 +79,8 @@ func TestPolicy(t *testing.T) {
 			t.Errorf("CheckBundle(%v) = %v, but the node reports %q", c.bundle.Manifest.Programs, err, c.reason)
 		}
 	}
-	warnings, err := h.Verify(t.Context(), module("record_pid, attach: uprobe, binary: /bin/missing, target: main", ""))
-	if err != nil || !strings.Contains(fmt.Sprint(warnings), "attached to no file") {
-		t.Errorf("Verify() with a missing binary = %q, %v; want a warning", warnings, err)
+	if err := h.Check(t.Context(), module("record_pid, attach: uprobe, binary: /bin/missing, target: main", ""), Filter{}); err != nil {
+		t.Errorf("Check() with a binary that a later pod may have = %v", err)
 	}
 }
 
@@ -91,7 +90,7 @@ func TestOOMKillIsExplained(t *testing.T) {
 	h.cfg.Memory = func() Memory { return Memory{LimitMiB: 1024, OOMKills: kills.Load()} }
 	// The second worker must not be blamed on the first one's kill.
 	for _, want := range []string{"ABORTED: share 1024 MiB", "ABORTED: exited unexpectedly"} {
-		w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(rowset.Block) {})
+		w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), Filter{}, func(rowset.Block) {})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -117,7 +116,7 @@ func TestConfinedUprobe(t *testing.T) {
 		t.Fatalf("cc: %v\n%s", err, out)
 	}
 	rows := 0
-	w, err := h.Start(t.Context(), module("record_pid, attach: uprobe, target: f, binary: "+program, ""), func(b rowset.Block) { rows += b.Len })
+	w, err := h.Start(t.Context(), module("record_pid, attach: uprobe, target: f, binary: "+program, ""), Filter{}, func(b rowset.Block) { rows += b.Len })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +132,7 @@ func TestConfinedUprobe(t *testing.T) {
 	for want, b := range map[string]*modbundle.Bundle{
 		"allowPrivileged": module("record_pid", "privileged: true"), "limit is 2 MiB": module("record_pid", "maps: {seen: {entries: 100000}}"),
 	} {
-		if err := h.Check(t.Context(), b); !strings.Contains(fmt.Sprint(err), want) {
+		if err := h.Check(t.Context(), b, Filter{}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("Check() = %v, want %q", err, want)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/sockutil"
 	"trivet/node/module/confine"
+	"trivet/node/module/ebpf"
 	"trivet/node/observe/symbols"
 )
 
@@ -43,6 +44,8 @@ const (
 	opSeal operation = "seal"
 	// opDetach detaches the uprobes and the network programs.
 	opDetach operation = "detach"
+	// opIncludes fails unless the events of a process may reach the guest.
+	opIncludes operation = "includes"
 	// opOpen returns a file for the symbolizer.
 	opOpen operation = "open"
 	// opIterate passes the link of an iterator, which the host starts in every network namespace.
@@ -57,6 +60,7 @@ type call struct {
 	// Program is the index in the manifest, for opUprobe, opNetwork and opIterate.
 	Program int
 	File    symbols.Request
+	Subject ebpf.Subject
 }
 
 // writePacket sends body and a copy of fd.
@@ -125,6 +129,10 @@ func (c *controlClient) openFile(r symbols.Request) (*os.File, error) {
 		return nil, err
 	}
 	return os.NewFile(uintptr(fd), string(r.Kind)), nil
+}
+
+func (c *controlClient) includes(s ebpf.Subject) bool {
+	return c.send(call{Op: opIncludes, Subject: s}, noFD) == nil
 }
 
 // ShareCounter implements ebpf.Host.

@@ -14,9 +14,9 @@
 // worker stops the module and sends the remaining rows. The last message for every
 // request carries the final status.
 //
-// On a second socket, the worker calls the host to attach uprobes and network programs
-// and to open files for the symbolizer. These calls proceed while rows wait for a slow
-// sink. The host validates everything that it receives.
+// On a second socket, the worker calls the host to attach uprobes and network programs,
+// to open files for the symbolizer, and to ask whose events may reach the guest. These
+// calls proceed while rows wait for a slow sink. The host validates everything that it receives.
 //
 // # Event counters
 //

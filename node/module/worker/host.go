@@ -68,6 +68,13 @@ type Memory struct {
 	OOMKills uint64
 }
 
+// A Filter limits the processes whose events a module handles. The zero value has no limit.
+type Filter struct {
+	// Includes and Strict are as in [instance.Config]. Of those in Prepare and Start, the latter's is called.
+	Includes func(cgroup uint64, pid uint32) bool
+	Strict   bool
+}
+
 // A Host starts worker processes. It is safe for concurrent use.
 type Host struct {
 	cfg      Config
@@ -95,23 +102,20 @@ func (h *Host) Close() { h.spawner.Close() }
 
 // Check runs a pre-flight check: it loads the module's programs, verifies their
 // attach targets and starts the guest, without attaching the programs.
-func (h *Host) Check(ctx context.Context, b *modbundle.Bundle) error {
-	_, err := h.Verify(ctx, b)
+func (h *Host) Check(ctx context.Context, b *modbundle.Bundle, f Filter) error {
+	_, err := h.startModule(ctx, b, f, msgCheck, nil)
 	return err
 }
 
-// Verify is like Check, but also returns the module's warnings.
-func (h *Host) Verify(ctx context.Context, b *modbundle.Bundle) (warnings []string, err error) {
-	w, err := h.startModule(ctx, b, msgCheck, nil)
-	if err != nil {
-		return nil, err
-	}
-	return w.Warnings(), nil
+// A turn is what a worker needs once it may attach its programs.
+type turn struct {
+	sinks    []func(rowset.Block)
+	includes func(cgroup uint64, pid uint32) bool
 }
 
 // A standby is a worker that waits to attach its programs.
 type standby struct {
-	sinks  chan []func(rowset.Block)
+	turn   chan turn
 	cancel context.CancelFunc
 	done   chan struct{} // closed once worker or err is set
 	worker *Worker
@@ -120,23 +124,23 @@ type standby struct {
 
 // Prepare does the slow part of [Host.Start] while an earlier version still runs. Its worker waits for a
 // call of Start with the same b, and exits if ctx is done before that call returns.
-func (h *Host) Prepare(ctx context.Context, b *modbundle.Bundle) error {
+func (h *Host) Prepare(ctx context.Context, b *modbundle.Bundle, f Filter) error {
 	ctx, cancel := context.WithCancel(ctx)
-	s := &standby{sinks: make(chan []func(rowset.Block), 1), cancel: cancel, done: make(chan struct{})}
+	s := &standby{turn: make(chan turn, 1), cancel: cancel, done: make(chan struct{})}
 	prepared := make(chan struct{})
 	go func() {
 		defer close(s.done)
 		defer cancel()
 		defer h.standbys.CompareAndDelete(b, s)
 		defer panics.RecoverTo(&s.err)
-		s.worker, s.err = h.startModule(ctx, b, msgRun, func(ctx context.Context) ([]func(rowset.Block), error) {
+		s.worker, s.err = h.startModule(ctx, b, f, msgRun, func(ctx context.Context) (turn, error) {
 			h.standbys.Store(b, s)
 			close(prepared)
 			select {
-			case sinks := <-s.sinks:
-				return sinks, nil
+			case t := <-s.turn:
+				return t, nil
 			case <-ctx.Done():
-				return nil, context.Cause(ctx)
+				return turn{}, context.Cause(ctx)
 			}
 		})
 	}()
@@ -152,14 +156,15 @@ func (h *Host) Prepare(ctx context.Context, b *modbundle.Bundle) error {
 // [modbundle.Manifest.Split]. The sinks receive validated blocks, one call at a time, and
 // must not retain their data. ctx applies only to startup. If Start fails, the worker has
 // exited.
-func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sinks ...func(rowset.Block)) (*Worker, error) {
+func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, f Filter, sinks ...func(rowset.Block)) (*Worker, error) {
+	t := turn{sinks, f.Includes}
 	if found, ok := h.standbys.LoadAndDelete(b); ok {
 		s := found.(*standby)
 		ctx, cancel := context.WithTimeout(ctx, startTimeout)
 		defer cancel()
 		defer actor.AllowStall(ctx)()
 		defer context.AfterFunc(ctx, s.cancel)()
-		s.sinks <- sinks
+		s.turn <- t
 		<-s.done
 		return s.worker, s.err
 	}
@@ -167,12 +172,12 @@ func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sinks ...func(row
 	if h.cfg.Events != nil {
 		kind = msgRecord
 	}
-	return h.startModule(ctx, b, kind, func(context.Context) ([]func(rowset.Block), error) { return sinks, nil })
+	return h.startModule(ctx, b, f, kind, func(context.Context) (turn, error) { return t, nil })
 }
 
 // startModule starts a worker and waits until it is ready or has exited. awaitTurn is nil for a check.
 func (h *Host) startModule(
-	ctx context.Context, b *modbundle.Bundle, kind messageKind, awaitTurn func(context.Context) ([]func(rowset.Block), error),
+	ctx context.Context, b *modbundle.Bundle, f Filter, kind messageKind, awaitTurn func(context.Context) (turn, error),
 ) (*Worker, error) {
 	if err := h.cfg.Limits.Admit(b.Manifest); err != nil {
 		return nil, err
@@ -185,7 +190,9 @@ func (h *Host) startModule(
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	request, err := encodeRequest(kind, b, settings{Limits: h.cfg.Limits, CacheDir: h.cache.find(b.Guest())})
+	request, err := encodeRequest(kind, b, settings{
+		Limits: h.cfg.Limits, CacheDir: h.cache.find(b.Guest()), Filtered: f.Includes != nil, Strict: f.Strict,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -198,7 +205,7 @@ func (h *Host) startModule(
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { w.kill(context.Cause(ctx)) })()
 	if awaitTurn != nil {
-		w.awaitTurn = func() ([]func(rowset.Block), error) { return awaitTurn(ctx) }
+		w.awaitTurn = func() (turn, error) { return awaitTurn(ctx) }
 	}
 	go func() {
 		defer close(w.done)

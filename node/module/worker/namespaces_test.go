@@ -50,7 +50,7 @@ func TestEveryNamespace(t *testing.T) {
 			h := newHost(t, workerArg)
 			h.cfg.Network = all[0]
 			var seen sync.Map
-			w, err := h.Start(t.Context(), open(t, raw), func(rows rowset.Block) {
+			w, err := h.Start(t.Context(), open(t, raw), Filter{}, func(rows rowset.Block) {
 				for row := range rows.Rows() {
 					seen.Store(row[1].Number, true)
 				}

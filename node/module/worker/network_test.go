@@ -46,16 +46,16 @@ func TestNetworkPrograms(t *testing.T) {
 			h.cfg.Network = node
 			b := module(t, attach, target)
 			if target == "pod0" {
-				if _, err := h.Start(t.Context(), b, nil); !errtest.Is(err, ebpf.ReasonTarget) {
+				if _, err := h.Start(t.Context(), b, Filter{}, nil); !errtest.Is(err, ebpf.ReasonTarget) {
 					t.Errorf("Start() without the interface = %v, want %s", err, ebpf.ReasonTarget)
 				}
 				addPod(t, node, pod)
 			}
-			if err := h.Check(t.Context(), b); err != nil {
+			if err := h.Check(t.Context(), b, Filter{}); err != nil {
 				t.Fatal(err)
 			}
 			var lengths sync.Map
-			w, err := h.Start(t.Context(), b, func(rows rowset.Block) {
+			w, err := h.Start(t.Context(), b, Filter{}, func(rows rowset.Block) {
 				for row := range rows.Rows() {
 					lengths.Store(row[1].Number, true)
 				}

@@ -113,6 +113,9 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 			p.onFlush(c)
 		},
 	}
+	if s.Filtered {
+		cfg.Includes, cfg.Strict = client.includes, s.Strict
+	}
 	if req.Kind == msgCheck {
 		return instance.Check(ctx, cfg)
 	}

@@ -45,8 +45,8 @@ const (
 // A Worker is a module running in a child process. It is safe for concurrent use.
 type Worker struct {
 	sinks []func(rowset.Block) // by table
-	// awaitTurn returns the sinks once the module may attach. It belongs to serve, and is nil once called.
-	awaitTurn     func() ([]func(rowset.Block), error)
+	// awaitTurn returns once the module may attach. It belongs to serve, and is nil once called.
+	awaitTurn     func() (turn, error)
 	events        io.Writer // may be nil
 	broker        broker
 	conn, control *net.UnixConn
@@ -315,12 +315,16 @@ func (w *Worker) readMessage(ctx context.Context, r *reader) (err error) {
 	return err
 }
 
-func (w *Worker) handlePrepared() (err error) {
-	w.sinks, err = w.awaitTurn()
+func (w *Worker) handlePrepared() error {
+	t, err := w.awaitTurn()
 	w.awaitTurn = nil
 	if err != nil {
 		w.kill(err)
 		return err
+	}
+	w.sinks = t.sinks
+	if t.includes != nil {
+		w.broker.includes.Store(&t.includes)
 	}
 	_, err = w.conn.Write([]byte{0})
 	return err

@@ -97,7 +97,7 @@ func TestRowsAndCounters(t *testing.T) {
 	h, burst := newHost(t, workerArg), trigger(t, "burst-3")
 	before := bpftest.List(t)
 	var rows []uint64
-	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(b rowset.Block) {
+	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), Filter{}, func(b rowset.Block) {
 		for row := range b.Rows() {
 			rows = append(rows, row[1].Number)
 		}
@@ -130,7 +130,7 @@ func TestCountersAfterKill(t *testing.T) {
 	h, burst := newHost(t, workerArg), trigger(t, "burst-3")
 	before := bpftest.List(t)
 	arrived, kill := uint64(0), make(chan struct{})
-	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(b rowset.Block) {
+	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), Filter{}, func(b rowset.Block) {
 		if arrived == 0 {
 			close(kill)
 		}
@@ -165,7 +165,7 @@ func TestCheck(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := h.Check(t.Context(), b); err != nil {
+		if err := h.Check(t.Context(), b, Filter{}); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -175,7 +175,7 @@ func TestCheck(t *testing.T) {
 		"xdp, target: lo": "", "tcxEgress, target: lo": "", "cgroup, target: egress": "", "perf, hertz: 9": "",
 	} {
 		b := open(t, bundle(t, "fine", badObject, "{name: fine, attach: "+attach+"}", nil))
-		if err := h.Check(t.Context(), b); !errtest.Is(err, want) {
+		if err := h.Check(t.Context(), b, Filter{}); !errtest.Is(err, want) {
 			t.Errorf("%s: %v, want %q", attach, err, want)
 		}
 	}
@@ -186,7 +186,7 @@ func TestCheck(t *testing.T) {
 func TestSlowStartIsEnded(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	err := newHost(t, workerArg).Check(ctx, open(t, bundle(t, "bomb", burstObject, burstProgram, bomb(100, 50000))))
+	err := newHost(t, workerArg).Check(ctx, open(t, bundle(t, "bomb", burstObject, burstProgram, bomb(100, 50000))), Filter{})
 	if !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Check() = %v, want %v", err, context.DeadlineExceeded)
 	}
@@ -196,7 +196,7 @@ func TestStartWithBrokenWorker(t *testing.T) {
 	h := newHost(t, workerArg)
 	b := open(t, bundle(t, "burst", burstObject, burstProgram, nil))
 	h.cfg.Command = func() *exec.Cmd { return exec.Command("/bin/true") }
-	if _, err := h.Start(t.Context(), b, nil); !errtest.Is(err, "ABORTED: worker") {
+	if _, err := h.Start(t.Context(), b, Filter{}, nil); !errtest.Is(err, "ABORTED: worker") {
 		t.Errorf("Start() with a worker that exits = %v, want ABORTED: worker", err)
 	}
 	ctx, cancel := context.WithCancelCause(t.Context())
@@ -204,7 +204,7 @@ func TestStartWithBrokenWorker(t *testing.T) {
 		cancel(errors.New("canceled by test"))
 		return exec.Command("sleep", "1000")
 	}
-	if _, err := h.Start(ctx, b, nil); err == nil || !strings.Contains(err.Error(), "canceled by test") {
+	if _, err := h.Start(ctx, b, Filter{}, nil); err == nil || !strings.Contains(err.Error(), "canceled by test") {
 		t.Errorf("Start() with a silent worker = %v, want the cancellation cause", err)
 	}
 }

@@ -10,6 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/node/observe/pods/tasks"
 	"trivet/rowset"
@@ -46,10 +49,18 @@ func (r *Resolver) Open(m *modbundle.Manifest) (*Lookup, error) {
 		lag += m.Poll.Interval()
 	}
 	l := r.open(m.Schema(), lag)
-	if l.err != nil && r.sharesKernel() {
-		return nil, fmt.Errorf("tell the node's processes from others on its kernel: %w", l.err)
+	switch {
+	case l.err != nil && r.sharesKernel():
+		return nil, errUntracked(l.err)
+	case l.unfiltered && r.cfg.WorkloadsOnly:
+		return nil, errs.Errorf(codes.FailedPrecondition, "the table %s cannot be limited to workloads, because its rows name no process", m.Name).
+			WithHint("add a pid, cgroup or %s column, or let the module record the whole machine", NetworkColumn)
 	}
 	return l, nil
+}
+
+func errUntracked(cause error) error {
+	return fmt.Errorf("tell the node's processes from others on its kernel: %w", cause)
 }
 
 func (r *Resolver) open(columns rowset.Columns, lag time.Duration) *Lookup {

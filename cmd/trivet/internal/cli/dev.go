@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"trivet/client"
@@ -20,12 +21,17 @@ func (a *App) DevDir() string {
 	if err != nil {
 		return ""
 	}
-	for _, dir := range []string{a.configuredDir(), devdir.Default(a.Getenv)} {
-		if strings.HasPrefix(c.Credentials, dir+string(filepath.Separator)) && devdir.IsRunning(dir) {
+	for _, dir := range a.RunningDevDirs() {
+		if strings.HasPrefix(c.Credentials, dir+string(filepath.Separator)) {
 			return dir
 		}
 	}
 	return ""
+}
+
+// RunningDevDirs returns the directories of the running clusters of "trivet dev" that the command could use, the likeliest first.
+func (a *App) RunningDevDirs() []string {
+	return slices.DeleteFunc([]string{a.configuredDir(), devdir.Default(a.Getenv)}, func(dir string) bool { return !devdir.IsRunning(dir) })
 }
 
 // configuredDir returns the absolute directory of $TRIVET_CONFIG, or "".
@@ -52,7 +58,7 @@ func (a *App) DevProxy(port int) string {
 // $TRIVET_CONFIG selects has stopped.
 func (a *App) suggestDev(err error) error {
 	if errs.Reason(err) == client.ReasonNoContext && a.Getenv("SUDO_USER") != "" {
-		return errs.From(err).WithHint("run this command without sudo; of a local cluster, only trivet dev itself needs root")
+		return errs.From(err).WithHint("run this command without sudo; of a local cluster, only trivet dev and your own modules need root")
 	}
 	if errs.Reason(err) != client.ReasonNoServer || len(a.ClusterArgs()) > 0 {
 		return err

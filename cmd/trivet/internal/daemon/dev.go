@@ -68,9 +68,9 @@ profiles, modules and kernel traces, so start the cluster with sudo to use them.
 The servers and the console still run as you, and other commands need no sudo.
 Only the workloads are recorded, unless you add --host.
 
-While a cluster runs with sudo, any program of yours can deploy a module, and so
-read the memory of every process. Modules that can also change the system are
-refused, unless you add --allow-privileged.
+A module can read the memory of every process, so deploying one that is not
+built in needs sudo too. Modules that can also change the system are refused,
+unless you add --allow-privileged.
 
 Without sudo, each program gets a proxy port. You can catch and intercept the
 requests that are sent to that port.
@@ -102,7 +102,7 @@ The script sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
 	cmd.PersistentFlags().StringVar(&o.Dir, "dir", "", "State `directory` of a separate cluster")
 	cmd.Flags().IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
 	cmd.Flags().BoolVar(&o.Host, "host", false, "Record all programs on this machine, not only the workloads")
-	cmd.Flags().BoolVar(&o.AllowPrivileged, "allow-privileged", false, "Allow privileged modules, which lets all your programs act as root")
+	cmd.Flags().BoolVar(&o.AllowPrivileged, "allow-privileged", false, "Allow privileged modules, which can change the system")
 	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
 	return cmd
 }

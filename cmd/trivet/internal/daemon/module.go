@@ -165,7 +165,7 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle, events io.Writ
 
 	printing, stop := context.WithCancel(ctx)
 	defer stop()
-	w, err := host.Start(ctx, b, render.Map(tables, func(t *localTable) func(rowset.Block) {
+	w, err := host.Start(ctx, b, worker.Filter{}, render.Map(tables, func(t *localTable) func(rowset.Block) {
 		return func(rows rowset.Block) {
 			if t.filter == nil {
 				return // the table is not printed

@@ -18,7 +18,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/module/modinfer"
 	"trivet/internal/rpc/dialer"
 	"trivet/modules"
 )
@@ -95,11 +94,11 @@ func packBuiltins(cfg cluster.ModulesConfig, requests cluster.RequestsConfig) (m
 	}
 	bundles := make(map[string][]byte)
 	for _, name := range cfg.Deploy {
-		b, err := modules.Bundle(name)
-		if err == nil && name == requeststats.Module && requests.TLS {
-			params := map[string]modbundle.Literal{modbundle.TLSParam: "true"}
-			b, err = modinfer.Resolve(b, modinfer.Options{Overrides: modinfer.Overrides{Params: params}})
+		var params map[string]modbundle.Literal
+		if name == requeststats.Module && requests.TLS {
+			params = map[string]modbundle.Literal{modbundle.TLSParam: "true"}
 		}
+		b, err := modules.Configure(name, params)
 		if err != nil {
 			return nil, err
 		}

@@ -64,7 +64,7 @@ Requires the operator role.` + SourceHelp,
 	flags.Uint32Var(&req.Strategy.FailureThreshold, "max-failed", 0, "Maximum `percentage` of a wave's nodes that may fail")
 	flags.BoolVar(&req.Strategy.SkipPreflight, "skip-preflight", false, "Do not check the module on all nodes before the first wave")
 	flags.StringToStringVar(&req.Selector, "on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
-	return withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
+	withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
 		if n := len(*waves); n > 0 && (*waves)[n-1] < 100 {
 			*waves = append(*waves, 100)
 		}
@@ -75,6 +75,7 @@ Requires the operator role.` + SourceHelp,
 		}
 		return deploy(ctx, api, loader, req)
 	})
+	return loader.allowSudo(cmd)
 }
 
 // deploy uploads the module that req names, unless the cluster has it, and sends req.

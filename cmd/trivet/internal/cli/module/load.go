@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/ed25519"
 	"debug/elf"
 	"errors"
 	"os"
@@ -34,16 +35,19 @@ import (
 
 // A Loader reads modules and applies the flags that configure them.
 type Loader struct {
+	app              *cli.App
 	options          modbuild.Options
 	manifest         string
 	params, mapSizes []string
 	// pulled is the artifact of the last Load, if it has read one.
 	pulled *modoci.Artifact
+	// devKey is set by [Loader.allowSudo].
+	devKey ed25519.PrivateKey
 }
 
 // NewLoader adds the configuration flags to cmd.
 func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
-	l, flags := new(Loader), cmd.Flags()
+	l, flags := &Loader{app: a}, cmd.Flags()
 	l.options.Warn = func(text string) {
 		for line := range strings.SplitSeq("warning: "+text, "\n") {
 			a.Printer().Notef("%s", line)

@@ -78,7 +78,7 @@ from "docker login".` + SourceHelp,
 		defer cancel()
 		return AsCaller(func() error { return publish(ctx, a, loader, args[0], args[1]) })
 	}
-	return cmd
+	return loader.allowSudo(cmd)
 }
 
 // loadSigned returns a module, its packed form and its signature, if any.
@@ -95,8 +95,11 @@ func push(ctx context.Context, api modulesAPI, loader *Loader, name string) (*mo
 	if err != nil {
 		return nil, modbundle.Digest{}, err
 	}
-	err = modview.Push(ctx, api.pool, raw, signature)
-	return b, modbundle.DigestOf(raw), err
+	digest := modbundle.DigestOf(raw)
+	if signature, err = loader.signForDev(b, digest, signature); err == nil {
+		err = modview.Push(ctx, api.pool, raw, signature)
+	}
+	return b, digest, err
 }
 
 func publish(ctx context.Context, a *cli.App, loader *Loader, name, reference string) error {
