@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/rowset"
 )
@@ -165,7 +166,7 @@ func parseNumber(t rowset.Type, s string) (uint64, error) {
 		at, err := parseTime(s)
 		return uint64(at.UnixNano()), err
 	case rowset.Duration:
-		d, err := time.ParseDuration(s)
+		d, err := config.ParseDuration(s)
 		return uint64(d), err
 	}
 	return strconv.ParseUint(s, 0, 64)

@@ -35,7 +35,7 @@ func TestConditions(t *testing.T) {
 	for text, want := range map[string]int{
 		"pid=12": 1, "pid = 0xc": 1, "pid!=12": 0, "pid<12": 0, "pid<=12": 1, "pid>11": 1, "pid>=13": 0, "pid~^1": 1, "pid<0xffffffffffffffff": 1,
 		"code=-1": 1, "code<0": 1, "load>0.4": 1, "ok=true": 1, "ok!=true": 0, "ok=false": 0,
-		"time>2026-01-02T03:04:04Z": 1, "time<9999-01-01T00:00:00Z": 1, "took<3ms": 0, "took>2.9ms": 1, "from=10.0.0.7": 1, "from~^10[.]": 1,
+		"time>2026-01-02T03:04:04Z": 1, "time<9999-01-01T00:00:00Z": 1, "took<3ms": 0, "took<1d": 1, "took>2.9ms": 1, "from=10.0.0.7": 1, "from~^10[.]": 1,
 		"command=curl=wget": 1, "command~^wget": 0, "command!=curl": 1, "raw=ab01": 1, "pod=": 0, "pod!=a": 0, "pid=12,code=0": 0,
 		"command~" + strings.Repeat("checkout-7d9f8b6c5-x2k4q|", 150) + "curl": 1,
 	} {

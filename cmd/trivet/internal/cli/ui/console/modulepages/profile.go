@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/cmd/trivet/internal/modview"
+	"trivet/internal/config"
 	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/profiling"
@@ -60,7 +60,7 @@ func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	if r.Param("for") == "" {
 		return v, nil
 	}
-	duration, err := time.ParseDuration(v.Duration)
+	duration, err := config.ParseDuration(v.Duration)
 	if err != nil || duration > maxDuration {
 		v.Err = render.Usagef("invalid duration %q", v.Duration).WithHint("select up to %s", maxDuration)
 		return v, nil

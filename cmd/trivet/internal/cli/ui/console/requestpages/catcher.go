@@ -10,6 +10,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/ui/console"
+	"trivet/internal/config"
 	"trivet/internal/output/render"
 	"trivet/local/requests/catch"
 	"trivet/local/requests/inspector"
@@ -80,7 +81,7 @@ func parseCatch(r *console.Request) (spec catch.Spec, err error) {
 		spec.Statuses = []string{status}
 	}
 	if text := form.Get("slower"); text != "" {
-		spec.SlowerThan, err = time.ParseDuration(text)
+		spec.SlowerThan, err = config.ParseDuration(text)
 		if err != nil {
 			return spec, render.Usagef("invalid duration %q", text)
 		}
