@@ -19,6 +19,7 @@ import (
 	"trivet/cluster/dns"
 	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/cluster/listener"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
 	"trivet/internal/kube/kubeapi"
@@ -182,6 +183,9 @@ func (c Config) Validate() error {
 		addf("backups.retain is negative")
 	}
 	problems = append(problems, c.Upstream.validate(c.Kubernetes)...)
+	if err := pattern.CheckNamespaceNames(c.Tricorder.Namespaces); err != nil {
+		problems = append(problems, fmt.Errorf("tricorder: namespaces: %w", err))
+	}
 	problems = append(problems, c.validatePeers()...)
 	return errors.Join(problems...)
 }

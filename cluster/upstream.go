@@ -10,6 +10,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/kubernetes/rbac"
 	"trivet/cluster/upstream/telepresence"
+	"trivet/internal/auth/pattern"
 )
 
 // Upstream configures the optional plaintext port for upstream Telepresence and
@@ -41,6 +42,9 @@ func (c Upstream) validate(k *Kubernetes) []error {
 	// Only Telepresence peers are confined to namespaces.
 	if (c.Clients || c.Agents) && len(c.Namespaces) == 0 {
 		addf(`namespaces is empty; use "*" to allow all`)
+	}
+	if err := pattern.CheckNamespaceNames(c.Namespaces); err != nil {
+		addf("namespaces: %w", err)
 	}
 	if k != nil && c.confinement().Allows(k.Namespace) {
 		// Peers without certificates must not reach the servers' own pods.

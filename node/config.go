@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/enroll"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/log/loglevel"
@@ -81,7 +82,7 @@ type Config struct {
 // Upstream enables unauthenticated listeners for upstream Telepresence clients.
 type Upstream struct {
 	AgentPort  uint16   `json:"agentPort,omitempty" doc:"Port on which the node serves the Telepresence agent API inside the pods that it is attached to, such as intercepted pods. If a pod declares this port, the node uses the next undeclared port. The API is available only in pods that have their own network namespace. 0 disables the API."`
-	Namespaces []string `json:"namespaces,omitempty" doc:"Namespaces in whose pods the node serves the Telepresence agent API. An empty list allows all namespaces."`
+	Namespaces []string `json:"namespaces,omitempty" doc:"Namespaces in whose pods the node serves the Telepresence agent API. An empty list or '*' allows all namespaces."`
 }
 
 // LogConfig configures logging.
@@ -190,6 +191,9 @@ func (c *Config) Validate() error {
 	c.validateServers(report)
 	if c.DrainTimeout < 0 {
 		report("drainTimeout", "must not be negative, got %s", c.DrainTimeout)
+	}
+	if err := pattern.CheckNamespaceNames(c.Upstream.Namespaces); err != nil {
+		report("upstream.namespaces", "%v", err)
 	}
 	c.validateListeners(report)
 	c.Debug.Validate(report)

@@ -216,6 +216,7 @@ func TestCreateTokenValidation(t *testing.T) {
 	f := newFixture(t, 1, nil)
 	for name, req := range map[string]*operatorv1.CreateTokenRequest{
 		"unknown role":  {Role: "king"},
+		"two names":     {Role: "client", NameGlob: "ann,bob"},
 		"no role":       {},
 		"bad glob":      {Role: "node", NameGlob: "["},
 		"TTL too long":  {Role: "node", Ttl: int64(31 * 24 * time.Hour)},

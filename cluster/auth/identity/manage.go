@@ -12,6 +12,7 @@ import (
 
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/auth/enroll"
+	"trivet/internal/auth/pattern"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
@@ -40,6 +41,10 @@ func (a *Authority) CreateToken(
 	case ttl < 0 || ttl > maxTokenTTL:
 		return nil, "", invalid("token TTL must be between 0 and %s, got %s", maxTokenTTL, ttl)
 	}
+	glob, err := pattern.Name(cmp.Or(req.GetNameGlob(), "*"), pki.Role(req.GetRole()))
+	if err != nil {
+		return nil, "", err
+	}
 	root, err := a.cfg.Core.Read(ctx, engine.Default, 0)
 	if err != nil {
 		return nil, "", err
@@ -49,7 +54,7 @@ func (a *Authority) CreateToken(
 		return nil, "", err
 	}
 	token := enroll.NewToken(pki.RootHash(ca.Root()))
-	glob, uses := cmp.Or(req.GetNameGlob(), "*"), max(req.GetUses(), 1)
+	uses := max(req.GetUses(), 1)
 	// The request is not deduplicated, because each attempt has a new secret. A token
 	// whose response was lost expires unused.
 	op := &commandv1.CreateToken{

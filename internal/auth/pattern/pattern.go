@@ -51,6 +51,27 @@ func Namespaces(patterns []string) error {
 	return rewrite(patterns, func(text string) (string, error) { return text, check("namespace", text, namespaceText) })
 }
 
+// CheckNamespaceNames returns an error for an entry of a setting that is neither a namespace nor "*".
+func CheckNamespaceNames(names []string) error {
+	for _, name := range names {
+		if name != "*" && !namespaceText.MatchString(name) {
+			return fmt.Errorf(`%.100q can match no namespace: write one name in each entry, or "*" for all`, name)
+		}
+	}
+	return nil
+}
+
+// Name returns the pattern for the names that a token of a role allows. text may start with ROLE/.
+func Name(text string, role pki.Role) (string, error) {
+	name := strings.TrimPrefix(strings.TrimSpace(text), string(role)+"/")
+	id := pki.ID{Cluster: "a", Role: role, Name: wildcard.ReplaceAllString(name, "a")}
+	if id.IsKubernetes() || id.Validate() != nil || regexpHabit.MatchString(name) {
+		return "", refuse("name of role "+string(role), text).
+			WithHint("write one name of letters, digits, '.', '-' and '_', with * for any text")
+	}
+	return name, nil
+}
+
 func rewrite(patterns []string, normalize func(string) (string, error)) (err error) {
 	for i, text := range patterns {
 		patterns[i], err = normalize(strings.TrimSpace(text))

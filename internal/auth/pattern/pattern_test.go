@@ -55,3 +55,22 @@ func TestCovers(t *testing.T) {
 		}
 	}
 }
+
+func TestName(t *testing.T) {
+	for text, want := range map[string]string{
+		"*": "*", "ann": "ann", " client/ann": "ann", "dev-[0-9]*": "dev-[0-9]*", "ann.*": "ann.*",
+		"ann,bob": "", "ann bob": "", "ann@a.io": "", "node/ann": "", "k8s:ann": "", "dev-.*": "", "ann|bob": "",
+	} {
+		if got, err := Name(text, "client"); got != want || (err != nil) != (want == "") {
+			t.Errorf("Name(%q) = %q, %v; want %q", text, got, err, want)
+		}
+	}
+}
+
+func TestCheckNamespaceNames(t *testing.T) {
+	for name, valid := range map[string]bool{"shop": true, "*": true, "a,b": false, " shop": false, "team-*": false, "Shop": false, "": false} {
+		if err := CheckNamespaceNames([]string{"default", name}); (err == nil) != valid {
+			t.Errorf("%q: %v", name, err)
+		}
+	}
+}

@@ -40,7 +40,7 @@ type Config struct {
 	// APIPort is the port in each pod at which the API is served, without
 	// authentication. Zero disables it.
 	APIPort uint16
-	// APINamespaces, if not empty, disables the API in other namespaces.
+	// APINamespaces, unless it is empty or has "*", disables the API in other namespaces.
 	APINamespaces []string
 
 	Pool      *serverpool.Pool
@@ -94,7 +94,8 @@ func (a *Adapter) NewPod(pod *workload.Pod, session func() string, logger *slog.
 // APIPort returns the port of the API in the pod, or 0 if it has none. It skips the
 // ports that the pod declares.
 func (p *Pod) APIPort() uint16 {
-	listed := len(p.cfg.APINamespaces) == 0 || slices.Contains(p.cfg.APINamespaces, p.pod.Namespace)
+	listed := len(p.cfg.APINamespaces) == 0 || slices.Contains(p.cfg.APINamespaces, "*") ||
+		slices.Contains(p.cfg.APINamespaces, p.pod.Namespace)
 	if !listed || !podnet.Of(p.pod).HasNamespace() {
 		return 0
 	}
