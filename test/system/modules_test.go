@@ -90,6 +90,19 @@ func testRestartKeepsParameters(t *testing.T, c *harness.Cluster) {
 	if plain, set, again := deploy(), deploy("--param", "max_arguments=0"), deploy(); plain == set || again != set {
 		t.Errorf("the module has %s, with a parameter %s, and after a restart %s", plain, set, again)
 	}
+	defer c.MustRun(t, "module", "delete", "exec-snoop")
+	for _, step := range []struct{ flag, kept string }{
+		{"--param=uid=7", "--param max_arguments=0"},
+		{"--on=zone=a", "--param max_arguments=0 --param uid=7"},
+		{"--bake=0", "--param max_arguments=0 --param uid=7 --on zone=a"},
+		{"--param=uid=8", "--param max_arguments=0 --on zone=a"},
+		{"--on=", "--param max_arguments=0 --param uid=8"},
+		{"--bake=0", "--param max_arguments=0 --param uid=8"},
+	} {
+		if r := c.MustRun(t, "module", "deploy", "exec-snoop", step.flag); !strings.Contains(r.Err, "exec-snoop keeps "+step.kept+"\n") {
+			t.Errorf("deploy %s printed %s, want it to keep %s", step.flag, r.Err, step.kept)
+		}
+	}
 }
 
 // testTables deploys a module that has a table of events, a polled one, and none of its own name.

@@ -307,7 +307,7 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 	if c.Modules {
 		settings := map[string]any{"enabled": true, "allowUnsigned": true}
 		maps.Copy(settings, c.ModuleSettings)
-		conf["modules"] = settings
+		conf["modules"], conf["labels"] = settings, map[string]string{"zone": "a"}
 	}
 	if c.Debug {
 		settings := map[string]any{"enabled": true}

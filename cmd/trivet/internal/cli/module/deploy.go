@@ -1,17 +1,23 @@
 package module
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
+	"trivet/internal/module/modbundle"
 	"trivet/internal/output/render"
 	"trivet/modules"
 	modulev1 "trivet/proto/trivet/module/v1"
@@ -34,6 +40,8 @@ reference or layout.
 MODULE can also be the name of a module in the cluster. The command then resumes
 a paused rollout, retries the nodes on which the module failed, or restarts a
 module that "module delete" has stopped, with the same parameters and nodes.
+A built-in module that is running gets this release's version. It keeps its
+nodes and each parameter, unless you give --on or that --param.
 
 First, every node loads the module without running it (the pre-flight check).
 Then the nodes are updated, in waves if you set --waves. Disconnected nodes are
@@ -63,7 +71,9 @@ Requires the operator role.` + SourceHelp,
 		"How long each wave runs before it is evaluated (default "+defaultBake.String()+", or 0 for a built-in module)")
 	flags.Uint32Var(&req.Strategy.FailureThreshold, "max-failed", 0, "Maximum `percentage` of a wave's nodes that may fail")
 	flags.BoolVar(&req.Strategy.SkipPreflight, "skip-preflight", false, "Do not check the module on all nodes before the first wave")
-	flags.StringToStringVar(&req.Selector, "on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
+	flags.StringToStringVar(&req.Selector, "on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...), or with '' to all")
+	on := flags.Lookup("on")
+	on.Value = clearableLabels{on.Value, &req.Selector}
 	withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
 		if n := len(*waves); n > 0 && (*waves)[n-1] < 100 {
 			*waves = append(*waves, 100)
@@ -73,13 +83,68 @@ Requires the operator role.` + SourceHelp,
 		if flags.Changed("bake") {
 			req.Strategy.BakeTime = durationpb.New(*bake)
 		}
-		return deploy(ctx, api, loader, req)
+		return deploy(ctx, a, api, loader, req)
 	})
 	return loader.allowSudo(cmd)
 }
 
+// clearableLabels takes the empty text for an empty map, which differs from the nil of an absent flag.
+type clearableLabels struct {
+	pflag.Value
+	labels *map[string]string
+}
+
+func (v clearableLabels) Set(text string) error {
+	if text == "" {
+		*v.labels = map[string]string{}
+		return nil
+	}
+	return v.Value.Set(text)
+}
+
+// keepSettings gives loader and req the parameters and nodes that the built-in module of req has in the
+// cluster, apart from those that the user has set. A parameter may be what keeps secrets out of the rows.
+func keepSettings(ctx context.Context, a *cli.App, api modulesAPI, loader *Loader, req *modulev1.DeployRequest) error {
+	res, err := api.Get(ctx, &modulev1.GetRequest{Name: req.GetName()})
+	digest := res.GetModule().GetDigest()
+	if errs.Code(err) == codes.NotFound || (err == nil && digest == "") {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	raw, _, err := modbundle.Receive(ctx, api, &modulev1.PullRequest{Digest: digest})
+	if err != nil {
+		return fmt.Errorf("read the parameters of %s: %w", req.GetName(), err)
+	}
+	stored, err := modbundle.Open(raw)
+	builtin, builtinErr := modules.Bundle(req.GetName())
+	if err := cmp.Or(err, builtinErr); err != nil {
+		return err
+	}
+	var kept []string
+	for _, name := range slices.Sorted(maps.Keys(stored.Manifest.Params)) {
+		value := stored.Manifest.Params[name]
+		isSet := slices.ContainsFunc(loader.params, func(pair string) bool { return strings.HasPrefix(pair, name+"=") })
+		if pair := name + "=" + string(value); !isSet && value != builtin.Manifest.Params[name] {
+			loader.params, kept = append(loader.params, pair), append(kept, "--param "+errs.ShellQuote(pair))
+		}
+	}
+	if req.Selector == nil {
+		req.Selector = res.GetModule().GetSelector()
+		for _, key := range slices.Sorted(maps.Keys(req.GetSelector())) {
+			kept = append(kept, "--on "+errs.ShellQuote(key+"="+req.GetSelector()[key]))
+		}
+	}
+	if kept != nil {
+		a.Printer().Notef("%s keeps %s", req.GetName(), strings.Join(kept, " "))
+	}
+	return nil
+}
+
 // deploy uploads the module that req names, unless the cluster has it, and sends req.
-func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.DeployRequest) (*modulev1.Module, confirmFunc, error) {
+func deploy(
+	ctx context.Context, a *cli.App, api modulesAPI, loader *Loader, req *modulev1.DeployRequest,
+) (*modulev1.Module, confirmFunc, error) {
 	stored, err := findStored(ctx, api, loader, req.GetName())
 	if err != nil {
 		return nil, nil, err
@@ -89,6 +154,11 @@ func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.D
 	// With nothing to continue, the name of a built-in module means the version in this program.
 	builtin := slices.Contains(modules.Names(), req.GetName())
 	if stored == nil || (builtin && !rollingOut && !failing && !stopped) {
+		if builtin {
+			if err := keepSettings(ctx, a, api, loader, req); err != nil {
+				return nil, nil, err
+			}
+		}
 		b, digest, err := push(ctx, api, loader, req.GetName())
 		if err != nil {
 			return nil, nil, err
@@ -97,6 +167,8 @@ func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.D
 		if req.GetStrategy().GetBakeTime() == nil && !builtin {
 			setDefaultBake(ctx, api, req)
 		}
+	} else if req.Selector != nil && len(req.GetSelector()) == 0 {
+		req.Digest = stored.GetDigest() // without one, the server keeps the nodes
 	}
 	res, err := api.Deploy(ctx, req)
 	if startedNone := !rollingOut && res.GetModule().GetRollout().GetId() == stored.GetRollout().GetId(); startedNone {

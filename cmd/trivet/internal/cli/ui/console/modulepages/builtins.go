@@ -50,29 +50,33 @@ func loadModules(r *console.Request) (any, error) {
 	return v, err
 }
 
-// deployBuiltin starts the rollout of a built-in module with its default parameters. It does
-// not replace a deployed module, which may have other parameters or nodes.
+// deployBuiltin starts the rollout of a built-in module with its default parameters, or restarts
+// a stopped one as it was. It does not replace a deployed module, which may have other parameters or nodes.
 func deployBuiltin(r *console.Request) (console.Result, error) {
 	name := r.PathValue("name")
 	b, err := modules.Bundle(name)
 	if err != nil {
 		return console.Result{}, err
 	}
-	switch m, err := getModule(r); {
+	req := &modulev1.DeployRequest{Name: name}
+	m, err := getModule(r)
+	switch {
 	case err != nil && errs.Code(err) != codes.NotFound:
 		return console.Result{}, err
 	case m.GetDeployed() || modview.InProgress(m.GetRollout()):
 		return console.Result{}, errs.Errorf(codes.AlreadyExists, "module %s is already %s", name, modview.NewModule(m).State).
 			WithHint("see its page under Modules")
 	}
-	raw, err := b.Pack()
-	if err != nil {
-		return console.Result{}, err
+	if m.GetDigest() == "" {
+		raw, err := b.Pack()
+		if err != nil {
+			return console.Result{}, err
+		}
+		if err := modview.Push(r.Context(), r.Pool, raw, nil); err != nil {
+			return console.Result{}, err
+		}
+		req.Digest = modbundle.DigestOf(raw).String()
 	}
-	if err := modview.Push(r.Context(), r.Pool, raw, nil); err != nil {
-		return console.Result{}, err
-	}
-	req := &modulev1.DeployRequest{Name: name, Digest: modbundle.DigestOf(raw).String()}
 	_, err = modulesvc.NewModulesClient(r.Pool).Deploy(r.Context(), req)
 	// The rollout's page shows whether it succeeds.
 	return console.Result{Message: "Started the rollout of " + name, Location: r.Link("modules", name)}, err
