@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"iter"
 	"net/http"
 	"net/url"
 	"strings"
@@ -31,23 +30,30 @@ const maxHAR = 2 * capture.MaxBytes
 // harComment tells whoever opens a file what it holds.
 const harComment = "This file has the data of real callers. Only the credentials that trivet recognized are masked."
 
-// EncodeHAR builds a HAR 1.2 file from the results of [History.HAREntry]. The file's comment counts
-// the entries that were evicted meanwhile. It fails if that leaves none.
-func EncodeHAR(results iter.Seq2[json.RawMessage, error]) ([]byte, error) {
-	entries, size, comment := []json.RawMessage{}, 0, harComment
-	var missing []error
-	for entry, err := range results {
-		size += len(entry)
-		switch {
-		case errs.Code(err) == codes.NotFound:
+// EncodeHAR builds a HAR 1.2 file of some requests. The file's comment counts those that
+// were evicted meanwhile. It fails if that leaves none.
+func (h *History) EncodeHAR(ids ...string) ([]byte, error) {
+	var (
+		builder harBuilder
+		missing []error
+	)
+	for _, id := range ids {
+		if err := builder.add(h.archive, id); errs.Code(err) == codes.NotFound {
 			missing = append(missing, err)
-		case err != nil:
+		} else if err != nil {
 			return nil, err
-		case size > maxHAR:
+		}
+	}
+	entries, size, comment := []json.RawMessage{}, 0, harComment
+	for _, item := range builder.items {
+		entry, err := builder.encode(item)
+		if err != nil {
+			return nil, err
+		}
+		entries, size = append(entries, entry), size+len(entry)
+		if size > maxHAR {
 			return nil, errs.Errorf(codes.OutOfRange, "the export exceeds %d MiB", maxHAR>>20).
 				WithHint("use the filter to select fewer requests")
-		default:
-			entries = append(entries, entry)
 		}
 	}
 	if len(missing) > 0 {
@@ -84,12 +90,15 @@ type harSource struct {
 	WholeTarget bool `json:"wholeTarget,omitempty"`
 	// Latin1 is set if each character of the URL, the headers and the trailers stands for one byte.
 	Latin1 bool `json:"latin1,omitempty"`
+	// Recurring has the offset and length, in the capture's texts, of each credential that only another entry
+	// has revealed as one. With it, the capture alone gives the same placeholders again.
+	Recurring harList[[2]int] `json:"recurring,omitempty"`
 	// Repeats is as in [Request].
 	Repeats harList[harRepeat] `json:"repeats,omitempty"`
 }
 
-func encodeHAREntry(id string, e *capture.Exchange, repeats ...harRepeat) (json.RawMessage, error) {
-	r, phases := maskRequest(e), splitPhases(e.Timing)
+func encodeHAREntry(id string, e *capture.Exchange, recurring [][2]int, repeats ...harRepeat) (json.RawMessage, error) {
+	r, phases := maskRequest(e, recurring...), splitPhases(e.Timing)
 	widened := widenHeads(r)
 	_, query, _ := strings.Cut(r.target, "?")
 	request := harMessage(e, &e.Request, r.maskedMessage)
@@ -106,7 +115,7 @@ func encodeHAREntry(id string, e *capture.Exchange, repeats ...harRepeat) (json.
 	source := harSource{
 		Version: harSourceVersion, ID: id, Namespace: e.Namespace, Workload: e.Workload, Port: e.Port, Repeats: repeats,
 		MaskedBinary: r.binary && r.bodyMasked, PartialResponse: isPartial(&e.Response, masked),
-		WholeTarget: !strings.HasPrefix(r.target, "/"), Latin1: widened,
+		WholeTarget: !strings.HasPrefix(r.target, "/"), Latin1: widened, Recurring: recurring,
 	}
 	switch err := checkReplayable(e); {
 	case err != nil:

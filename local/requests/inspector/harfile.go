@@ -24,6 +24,7 @@ type HARFile struct {
 
 	path    string
 	archive archive
+	builder harBuilder
 	end     int64 // the offset of harEnd
 }
 
@@ -36,20 +37,39 @@ func NewHARFile(stateDir, path string) (*HARFile, error) {
 	return &HARFile{path: path, archive: archiveIn(stateDir)}, outfile.Check(path)
 }
 
-// Close lets a later catch replace the file.
-func (f *HARFile) Close() {
-	if f.Count > 1 {
-		outfile.Record(f.path)
+// Close masks the credentials of later requests in the earlier ones, and lets a later catch replace the file.
+func (f *HARFile) Close() error {
+	if f.Count <= 1 {
+		return nil
 	}
+	outfile.Record(f.path)
+	text := startHAR()
+	for i, item := range f.builder.items[:f.Count] {
+		entry, err := f.builder.encode(item)
+		if err != nil {
+			return err
+		}
+		if i > 0 {
+			text = append(text, ',')
+		}
+		text = append(text, entry...)
+	}
+	return outfile.Write(nil, f.path, bytes.NewReader(append(text, harEnd...)), 0o600)
+}
+
+// startHAR returns what precedes the first entry.
+func startHAR() []byte {
+	return fmt.Appendf(nil, `{"log": {"version": "1.2", "creator": {"name": "trivet", "version": %q}, `+
+		`"comment": %q, "pages": [], "entries": [`+"\n", build.Version, harComment)
 }
 
 // Add appends a finished request of the history.
 func (f *HARFile) Add(id string) error {
-	e, err := f.archive.read(id, true)
-	if err != nil {
+	f.builder.items = f.builder.items[:f.Count] // without any that has failed
+	if err := f.builder.add(f.archive, id); err != nil {
 		return err
 	}
-	entry, err := f.archive.encodeEntry(id, e)
+	entry, err := f.builder.encode(f.builder.items[f.Count])
 	var text []byte
 	switch {
 	case err != nil:
@@ -58,9 +78,7 @@ func (f *HARFile) Add(id string) error {
 	case f.Count == MaxSaved:
 		err = fmt.Errorf("a file holds at most %d requests", MaxSaved)
 	case f.Count == 0:
-		const start = `{"log": {"version": "1.2", "creator": {"name": "trivet", "version": %q}, ` +
-			`"comment": %q, "pages": [], "entries": [`
-		text = fmt.Appendf(nil, start+"\n%s"+harEnd, build.Version, harComment, entry)
+		text = fmt.Appendf(startHAR(), "%s"+harEnd, entry)
 		err = outfile.Write(nil, f.path, bytes.NewReader(text), 0o600)
 	default:
 		text = fmt.Appendf(nil, ",%s"+harEnd, entry)

@@ -3,7 +3,6 @@ package inspector
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -16,7 +15,6 @@ import (
 	"trivet/client/capture"
 	"trivet/internal/errs"
 	"trivet/internal/format"
-	"trivet/local/runsession/localapi"
 )
 
 // syncTimeout keeps a suspended process from hiding the requests of the other processes.
@@ -141,8 +139,8 @@ func (h *History) Get(id string, reveal bool) (Detail, error) {
 // UnknownAddress stands for the address of a program that is not known. curl refuses it.
 const UnknownAddress = "localhost:PORT"
 
-// Curl returns a request as a shell command. It leads to address, or else to the user's intercept or session, or
-// else to [UnknownAddress]. reveal turns masking off. header is as for [History.Replay].
+// Curl returns a request as a shell command. It leads to address, or else to the user's intercept, or else to
+// [UnknownAddress], because curl runs outside any session. reveal turns masking off. header is as for [History.Replay].
 func (h *History) Curl(id string, reveal bool, address string, header ...capture.Field) (string, error) {
 	e, err := h.read(id, true)
 	if err != nil {
@@ -151,10 +149,8 @@ func (h *History) Curl(id string, reveal bool, address string, header ...capture
 	switch _, o := h.findReceiver(id, e); {
 	case address != "":
 		e.Origin, err = ParseAddress(address)
-	case o == nil:
+	case o == nil || o.Port == 0:
 		e.Network, e.Address = "tcp", UnknownAddress
-	case o.Port == 0:
-		e.Network, e.Address = "tcp", fmt.Sprint("localhost:", e.Port)
 	default:
 		e.Network, e.Address = o.Network, o.Address
 	}
@@ -165,17 +161,8 @@ func (h *History) Curl(id string, reveal bool, address string, header ...capture
 	return formatCurl(e, reveal)
 }
 
-// HAREntry returns a request and its response for [EncodeHAR].
-func (h *History) HAREntry(id string) (json.RawMessage, error) {
-	e, err := h.read(id, true)
-	if err != nil {
-		return nil, err
-	}
-	return h.archive.encodeEntry(id, e)
-}
-
 // Replay sends a request, with its real credentials, to the local port of the running intercept of its
-// workload and port. Without one, it goes to the pod's port in the workload's session, or else to the
+// workload and port. Without one, it goes to the pod's port on the own localhost of its session, or else to the
 // workload itself if that is in OwnCluster. Otherwise Replay fails, because any program may have that port.
 // Replay returns the ID of the new request, which may be in progress and needs another [Open].
 // The fields of header replace those with the same names.
@@ -188,7 +175,7 @@ func (h *History) replay(ctx context.Context, req replayRequest) (string, error)
 	if err != nil {
 		return "", err
 	}
-	p, origin := h.findReceiver(req.ID, e)
+	p, _ := h.findReceiver(req.ID, e)
 	switch {
 	case p == nil && len(h.Errors) == 0 && h.DialOwn != nil && e.Cluster == h.OwnCluster:
 		dial := func(ctx context.Context) (net.Conn, error) { return h.DialOwn(ctx, e.Destination) }
@@ -196,9 +183,6 @@ func (h *History) replay(ctx context.Context, req replayRequest) (string, error)
 		return d.ID, err
 	case p == nil:
 		return "", h.explainNoReceiver(e.Destination)
-	case origin.Port == 0 && localapi.IsForward(h.stateDir, uint16(e.Port)): // the pod would repeat the side effects
-		return "", errs.Errorf(codes.FailedPrecondition, "localhost:%d is forwarded to a pod in the cluster", e.Port).
-			WithHint("end that forward, or run your program on another port and add --to PORT to the replay")
 	case p.Run == "":
 		return "", errs.Errorf(codes.FailedPrecondition,
 			"the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
@@ -214,10 +198,19 @@ func (h *History) IsOwn(r *Request) bool {
 
 // CheckReceiver returns an error unless the program to which [History.Replay] sends r is known.
 func (h *History) CheckReceiver(r *Request) error {
-	if h.HasReceiver(r) || h.IsOwn(r) {
-		return nil
+	switch p := h.findProcess(r); {
+	case p == nil && !h.IsOwn(r):
+		return h.explainNoReceiver(r.Destination)
+	case p != nil && p.SharesLocalhost:
+		return refuseSharedLocalhost(r.Destination)
 	}
-	return h.explainNoReceiver(r.Destination)
+	return nil
+}
+
+func refuseSharedLocalhost(d capture.Destination) error {
+	return errs.Errorf(codes.FailedPrecondition,
+		"the session of %s shares this machine's localhost, where any program may have port %d", d.Workload, d.Port).
+		WithHint("add --to PORT to the replay, with the port of your program, or start the session with -p")
 }
 
 func (h *History) explainNoReceiver(d capture.Destination) error {
@@ -230,11 +223,13 @@ func (h *History) explainNoReceiver(d capture.Destination) error {
 }
 
 // HasReceiver reports whether [History.Replay] sends r to an intercept or a session.
-func (h *History) HasReceiver(r *Request) bool {
+func (h *History) HasReceiver(r *Request) bool { return h.findProcess(r) != nil }
+
+func (h *History) findProcess(r *Request) *Process {
 	d := r.Destination
 	d.Cluster = r.Cluster // a file does not name it
 	p, _ := h.findReceiver("", &capture.Exchange{Origin: capture.Origin{Destination: d}})
-	return p != nil
+	return p
 }
 
 // findReceiver returns the process and port to which e would be replayed, or nil.

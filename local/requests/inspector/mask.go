@@ -40,6 +40,8 @@ type masker struct {
 	echoes   []string       // the spellings of the first credentials that have at least minEcho bytes
 	// known has the credentials that are masked wherever they recur. A short one must be the whole value of a field.
 	known map[string]bool
+	// shared, if not nil, receives the spellings of all credentials that have at least minEcho bytes.
+	shared secretSet
 }
 
 // shortToken matches a credential below minEcho that is still unlikely to equal a header's value by chance.
@@ -48,22 +50,33 @@ var shortToken = regexp.MustCompile(`^(?:[[:alpha:]]+\d|\d+[[:alpha:]])[[:alnum:
 // learn records a credential as it is, and as a URL or JSON encoder would repeat it.
 func (m *masker) learn(value string) {
 	isDistinct := len(value) >= minEcho || shortToken.MatchString(strings.Trim(value, `"`))
-	if !isDistinct || m.known[value] || len(m.known) >= maxEchoes {
+	hasRoom := len(m.known) < maxEchoes
+	if !isDistinct || m.known[value] || (!hasRoom && m.shared == nil) {
 		return
 	}
 	if m.known == nil {
 		m.known = map[string]bool{}
 	}
-	m.known[value] = true
+	if hasRoom {
+		m.known[value] = true
+	}
 	quoted, _ := json.Marshal(value)
 	inJSON := string(quoted[1 : len(quoted)-1])
 	unescaped := string(http1.AppendUnescaped(nil, []byte(value)))
 	for _, echo := range []string{value, unescaped, url.QueryEscape(value), inJSON, strings.ReplaceAll(inJSON, "/", `\/`)} {
-		if len(echo) >= minEcho && echo != placeholderPrefix && !slices.Contains(m.echoes, echo) {
+		if len(echo) < minEcho || echo == placeholderPrefix {
+			continue
+		}
+		if m.shared != nil {
+			m.shared.add(strings.Clone(echo)) // which must not keep a whole body in memory
+		}
+		if hasRoom && !slices.Contains(m.echoes, echo) {
 			m.echoes = append(m.echoes, echo)
 		}
 	}
-	m.learn(strings.Trim(value, `"`)) // a cookie may have quotes
+	if unquoted := strings.Trim(value, `"`); unquoted != value { // as of a cookie
+		m.learn(unquoted)
+	}
 }
 
 func (m *masker) learnSpans(s string, spans []span) {
@@ -105,7 +118,11 @@ func (m *masker) replace(s string, spans []span, with func(secret) string) strin
 		return s
 	}
 	// Text that would be mistaken for a placeholder is masked too.
-	for _, value := range append([]string{placeholderPrefix}, m.echoes...) {
+	return m.replaceEchoes(s, append([]string{placeholderPrefix}, m.echoes...), spans, with)
+}
+
+func (m *masker) replaceEchoes(s string, echoes []string, spans []span, with func(secret) string) string {
+	for _, value := range echoes {
 		for i := spanUntil(s, 0, value).end; i < len(s) && len(spans) < maxSpans; i = spanUntil(s, i+len(value), value).end {
 			spans = append(spans, span{start: i, end: i + len(value)})
 		}
@@ -180,10 +197,19 @@ func (m *masker) scan(msg *capture.Message, allText bool) scannedMessage {
 	return out
 }
 
+// toAsterisks masks a value in a binary format, which depends on lengths.
+func toAsterisks(s secret) string { return strings.Repeat("*", len(s.value)) }
+
+// scanExchange learns the credentials in all of e.
+func (m *masker) scanExchange(e *capture.Exchange) (request, response scannedMessage) {
+	m.learnHeads(e.Target, e)
+	return m.scan(&e.Request, isProtoLogin(e)), m.scan(&e.Response, false)
+}
+
 func (m *masker) maskMessage(in scannedMessage) maskedMessage {
 	out, with := in.maskedMessage, m.assignPlaceholder
-	if in.binary { // binary formats depend on lengths
-		with = func(s secret) string { return strings.Repeat("*", len(s.value)) }
+	if in.binary {
+		with = toAsterisks
 	}
 	out.header = m.maskFields(in.header)
 	out.body = m.replace(in.body, in.spans, with)
@@ -200,13 +226,15 @@ type maskedRequest struct {
 	response maskedMessage
 }
 
-func maskRequest(e *capture.Exchange) *maskedRequest { return prepareRequest(e, false) }
+// maskRequest masks the credentials of e, and those that recur in it as in [harSource.Recurring].
+func maskRequest(e *capture.Exchange, recurring ...[2]int) *maskedRequest {
+	return prepareRequest(e, false, readRecurring(e, recurring)...)
+}
 
 // prepareRequest searches all of e before it masks any part, because a credential may recur before its name.
-func prepareRequest(e *capture.Exchange, reveal bool) *maskedRequest {
-	r := &maskedRequest{masker: masker{reveal: reveal}}
-	r.learnHeads(e.Target, e)
-	request, response := r.scan(&e.Request, isProtoLogin(e)), r.scan(&e.Response, false)
+func prepareRequest(e *capture.Exchange, reveal bool, echoes ...string) *maskedRequest {
+	r := &maskedRequest{masker: masker{reveal: reveal, echoes: echoes}}
+	request, response := r.scanExchange(e)
 	r.target = r.maskTarget(e.Target)
 	r.maskedMessage = r.maskMessage(request)
 	r.response = r.maskMessage(response)

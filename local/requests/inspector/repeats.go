@@ -53,8 +53,8 @@ func (r *Run) Repeat(ctx context.Context, id string, count int, dial func(contex
 }
 
 // convertEntry decodes the entry for e into v.
-func convertEntry(id string, e *capture.Exchange, v any) error {
-	data, err := encodeHAREntry(id, e)
+func convertEntry(id string, e *capture.Exchange, v any, recurring ...[2]int) error {
+	data, err := encodeHAREntry(id, e, recurring)
 	if err != nil {
 		return err
 	}
@@ -70,15 +70,6 @@ func (a archive) readRepeats(id string) (repeats []harRepeat, _ error) {
 		err = json.Unmarshal(data, &repeats)
 	}
 	return repeats, err
-}
-
-// encodeEntry returns the entry for a request of the archive, with its repeats.
-func (a archive) encodeEntry(id string, e *capture.Exchange) (json.RawMessage, error) {
-	repeats, err := a.readRepeats(id)
-	if err != nil {
-		return nil, err
-	}
-	return encodeHAREntry(id, e, repeats...)
 }
 
 // describeRepeats returns the exchanges that the request of h forms with each of repeats. name labels them.

@@ -36,7 +36,7 @@ func TestReplayCredentials(t *testing.T) {
 	if want := "/a?token=hunter-a [Bearer hunter-b] " + gzipped(body) + "\n"; got != want {
 		t.Errorf("received %q, want %q", got, want)
 	}
-	if shown := fmt.Sprint(d, f.list(""), must(f.open().Curl(id, false, "")), string(must(f.open().HAREntry(d.ID)))); strings.Contains(shown, "hunter") {
+	if shown := fmt.Sprint(d, f.list(""), must(f.open().Curl(id, false, "")), string(must(f.open().EncodeHAR(d.ID)))); strings.Contains(shown, "hunter") {
 		t.Errorf("a credential is shown: %s", shown)
 	}
 }

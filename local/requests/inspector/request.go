@@ -33,6 +33,8 @@ type Request struct {
 	Detail
 	// Repeats has further answers that the same build gave during the catch, masked. They show what varies by itself.
 	Repeats []Detail
+	// MasksOthers is set if the recording may mask the credentials of other requests, which an answer does not.
+	MasksOthers bool
 	// Host is the host in the URL, and Asset marks a static file. Only a browser's requests have them.
 	Host  string
 	Asset bool
@@ -126,6 +128,7 @@ func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, 
 	}
 	e := r.replay.Exchange
 	if entry.Source != nil {
+		r.MasksOthers = len(entry.Source.Recurring) > 0
 		r.Repeats, err = entry.describeRepeats(name, entry.Source.Repeats)
 		if err != nil {
 			return nil, err
@@ -146,7 +149,7 @@ func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, 
 		r.Err = checkReplayable(own)
 		return r, nil
 	default:
-		unmask(e, own)
+		unmask(e, own, entry.Source.Recurring)
 		e.Cluster, whyMasked = own.Cluster, "the original request does not have them there"
 	}
 	r.Cluster = e.Cluster
@@ -182,7 +185,7 @@ func (h *History) findCapture(entry harEntry) (own *capture.Exchange, saved harE
 		return nil, saved
 	}
 	// Another machine may have used the same ID.
-	if convertEntry(entry.Source.ID, own, &saved) != nil || saved.StartedDateTime != entry.StartedDateTime {
+	if convertEntry(entry.Source.ID, own, &saved, entry.Source.Recurring...) != nil || saved.StartedDateTime != entry.StartedDateTime {
 		return nil, saved
 	}
 	return own, saved
@@ -191,9 +194,9 @@ func (h *History) findCapture(entry harEntry) (own *capture.Exchange, saved harE
 // unmask replaces the placeholders in e, which is an edited copy of own. A placeholder gets its value
 // only where own has it: in the same header, or in the URL or the body, and after the same word.
 // Elsewhere, the value could be printed or reach a part of the program that stores it.
-func unmask(e, own *capture.Exchange) {
+func unmask(e, own *capture.Exchange, recurring [][2]int) {
 	var pairs []string
-	masked := maskRequest(own)
+	masked := maskRequest(own, recurring...)
 	for s := range masked.numbers {
 		pairs = append(pairs, masked.assignPlaceholder(s), s.value)
 	}

@@ -34,6 +34,8 @@ type Process struct {
 	Run string
 	// Origins lists the places to which it can replay. Port 0 stands for all ports of a session.
 	Origins []capture.Origin
+	// SharesLocalhost is set for a session whose programs cannot be told from others on this machine.
+	SharesLocalhost bool
 	// RoundTrips counts those that the programs of a session have made so far, by HOST:PORT.
 	RoundTrips map[string]int
 
@@ -78,6 +80,7 @@ type Config struct {
 	Warn func(error)
 
 	// Only [ServeSession] sets these. dialSession connects to the programs of the session.
+	isSession   bool
 	dialSession dialFunc
 	roundTrips  func() map[string]int
 }
@@ -85,8 +88,8 @@ type Config struct {
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
 // ServeSession takes the replays of a session, which stands in for the workloads that
-// destinations name without a port. dial reaches the session's localhost, and roundTrips returns
-// [Process.RoundTrips].
+// destinations name without a port. dial reaches the session's own localhost, and is nil if it has none.
+// roundTrips returns [Process.RoundTrips].
 func ServeSession(
 	stateDir string,
 	destinations []capture.Destination,
@@ -96,7 +99,8 @@ func ServeSession(
 ) (stop func(), err error) {
 	mux := http.NewServeMux()
 	stopSaving := Register(mux, Config{
-		StateDir: stateDir, Store: &capture.Store{Cluster: destinations[0].Cluster}, Warn: warn, dialSession: dial, roundTrips: roundTrips,
+		StateDir: stateDir, Store: &capture.Store{Cluster: destinations[0].Cluster}, Warn: warn,
+		isSession: true, dialSession: dial, roundTrips: roundTrips,
 		Origins: func() []capture.Origin {
 			return render.Map(destinations, func(d capture.Destination) capture.Origin { return capture.Origin{Destination: d} })
 		},
@@ -130,7 +134,7 @@ func Register(mux *http.ServeMux, cfg Config) (stop func()) {
 	} else {
 		s.saver.run = s.saver.archive.newRunName()
 		saving.Go(func() {
-			if cfg.dialSession != nil {
+			if cfg.isSession {
 				<-saveCtx.Done() // the readers of its replays have them saved, so an idle session need not wake
 			}
 			s.saver.loop(saveCtx)
@@ -166,6 +170,7 @@ func (s *server) resetReplays(ctx context.Context) {
 func (s *server) sync(context.Context, struct{}) (Process, error) {
 	_, err := s.saver.save()
 	p := Process{Stats: s.saver.store.Stats(), Intercepts: s.cfg.Intercepts, Run: s.saver.run, Origins: s.listOrigins()}
+	p.SharesLocalhost = s.cfg.isSession && s.cfg.dialSession == nil
 	if s.cfg.roundTrips != nil {
 		p.RoundTrips = s.cfg.roundTrips()
 	}
@@ -191,10 +196,13 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s has just ended", e.Namespace, e.Workload).
 			WithHint("try again")
 	}
-	if rank == sessionRank {
-		e.Origin = podPortOrigin(e.Destination, s.cfg.dialSession)
-	} else {
+	switch {
+	case rank > sessionRank:
 		e.Origin = origins[i]
+	case s.cfg.dialSession == nil:
+		return "", refuseSharedLocalhost(e.Destination)
+	default:
+		e.Origin = podPortOrigin(e.Destination, s.cfg.dialSession)
 	}
 	e.ReplayOf, e.Wiretap = req.ID, false
 	number, err := s.startReplay(ctx, e)

@@ -3,7 +3,6 @@ package inspector
 import (
 	"compress/zlib"
 	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -70,9 +69,7 @@ func TestFilter(t *testing.T) {
 func TestHAR(t *testing.T) {
 	f := newFixture(t)
 	id := f.add(post("/a%20%<?b=1", "Cookie: c=x\r\n", "hi"), "HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n"+gzipped("\x00"))
-	har, err := EncodeHAR(func(yield func(json.RawMessage, error) bool) {
-		_ = yield(f.open().HAREntry(id)) && yield(f.open().HAREntry(id+"0"))
-	})
+	har, err := f.open().EncodeHAR(id, id+"0")
 	for _, want := range []string{
 		`"version":"1.2"`, `"url":"http://api/a%20%\u003c?b=1"`, `"queryString":[{"name":"b","value":"1"}]`, `"cookies":[]`,
 		`"cookies":[{"name":"c","value":"*masked-1*"}]`, `"postData":{"mimeType":"","text":"hi"}`,

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"trivet/client/capture"
@@ -332,7 +333,7 @@ func (t *trial) judgeByOneAnswer(result *Result) {
 	if t.rules.Earlier {
 		excuses = measureElapsed(t.was, t.was, t.now, t.now).excuses
 	}
-	c := compareExcusing(triple[document]{before: was, now: now, after: was}, excuses)
+	c := compareExcusing(triple[document]{before: was, now: now, after: was}, t.excuseMasked(excuses))
 	result.Loose = slices.Sorted(maps.Keys(c.loose))
 	for _, f := range c.findings {
 		result.Differences = append(result.Differences, f.Difference)
@@ -376,4 +377,17 @@ func removeRepeats(all []Difference) (kept []Difference) {
 		}
 	}
 	return kept
+}
+
+// excuseMasked extends excuses, which may be nil, to a value in the place of one that the recording masks
+// only because another request of its file has shown it to be a credential.
+func (t *trial) excuseMasked(excuses func(finding) bool) func(finding) bool {
+	if !t.request.MasksOthers {
+		return excuses
+	}
+	return func(f finding) bool {
+		before, after, isMasked := strings.Cut(f.was, maskedValue)
+		fits := len(f.now) >= len(f.was) && strings.HasPrefix(f.now, before) && strings.HasSuffix(f.now, after)
+		return (isMasked && fits) || (excuses != nil && excuses(f))
+	}
 }

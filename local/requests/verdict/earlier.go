@@ -59,14 +59,14 @@ func (t *trial) runAgainstEarlier(ctx context.Context) (err error) {
 			return err
 		}
 		answers = append(answers, t.now)
-		passed := measureElapsed(old[0], old[len(old)-1], answers[0], t.now)
+		excuses := t.excuseMasked(measureElapsed(old[0], old[len(old)-1], answers[0], t.now).excuses)
 		switch {
 		case len(old) > 1:
-			e.addRound(t.compareWithAll(t.now, old, passed.excuses))
-			e.stepped = t.findStep(slices.Concat(old[1:], answers), passed.excuses)
+			e.addRound(t.compareWithAll(t.now, old, excuses))
+			e.stepped = t.findStep(slices.Concat(old[1:], answers), excuses)
 		case len(answers) > 1:
 			// The catch has not repeated the request, so only the build can show what varies.
-			findings := t.compareWithAll(t.was, answers, func(f finding) bool { return passed.excuses(f.reverse()) })
+			findings := t.compareWithAll(t.was, answers, func(f finding) bool { return excuses(f.reverse()) })
 			for i, f := range findings {
 				findings[i] = f.reverse()
 			}

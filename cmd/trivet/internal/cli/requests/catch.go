@@ -85,8 +85,10 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 			if err := o.save.open(a); err != nil {
 				return err
 			}
-			defer o.save.finish(a, o.spec.Catch)
 			err := o.run(ctx, a)
+			if err := o.save.finish(a, o.spec.Catch); err != nil {
+				return err
+			}
 			if err != nil && ctx.Err() != nil {
 				return cli.ExitStatus(render.ExitCode(cli.ErrInterrupted))
 			}

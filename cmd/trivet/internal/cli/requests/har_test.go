@@ -16,6 +16,8 @@ import (
 	"golang.org/x/text/encoding/unicode"
 
 	"trivet/client/capture"
+	"trivet/internal/output/render"
+	"trivet/local/requests/inspector"
 )
 
 // startRawProgram returns the address of a server that reports the bytes of each request, however malformed.
@@ -208,4 +210,36 @@ func TestRecognizedCredentialsAreMaskedEverywhere(t *testing.T) {
 			t.Errorf("%s: the program got %s", name, seen)
 		}
 	}
+}
+
+func TestCredentialIsMaskedInEveryEntry(t *testing.T) {
+	const early, late = "k3y/0f+the-door", "f81d4fae-7dec"
+	named, login, body := get("/me", "ok"), get("/login", "ok"), get("/lookup", "ok")
+	named.header += "Authorization: Bearer " + late + "\n"
+	login.responseHeader = "Set-Cookie: id=" + early + "\n"
+	body.header, body.body = body.header+"X-Ref: "+early+"\nContent-Length: 15\n", "["+late+"]"
+	m, p := newMachine(t), startProgram(t, respond("ok"))
+	file := m.save(get("/cart/"+late, "ok"), get("/new", `{"id":"`+late+`"}`), login, named, get("/a?ref=k3y%2F0f%2Bthe-door", "ok"), body)
+	h := inspector.Open(t.Context(), m.dir)
+	list, err := h.List(t.Context(), "")
+	check(t, err)
+	export, err := h.EncodeHAR(render.Map(list.Matches, func(s inspector.Summary) string { return s.ID })...)
+	check(t, err)
+	for _, path := range []string{file, write(t, string(export))} {
+		if text := read(t, path); strings.Contains(text, late) || strings.Contains(text, "the-door") {
+			t.Fatalf("the file has a credential:\n%s", text)
+		}
+		m.want(0, p.replay(path+"#1"))
+		p.wantSeen(t, "GET /cart/"+late+"|")
+		newMachine(t).want(5, p.replay(path+"#1"), "credentials are masked in the URL")
+	}
+	m.want(0, p.replay(write(t, strings.ReplaceAll(read(t, file), "/cart/", "/v2/cart/"))+"#1"))
+	p.wantSeen(t, "GET /v2/cart/"+late+"|")
+	same := startProgram(t, respond(`{"id":"`+late+`"}`))
+	newMachine(t).want(0, same.replay(file+"#2")+" --diff", "masked")
+	page := `<p>Total 8</p><a href="/cart/` + late + `">Cart</a> or ` + late
+	pages := m.save(get("/page", page), named)
+	m.want(0, startProgram(t, respond(page)).replay(pages+"#1")+" --diff --baseline recording", "masked")
+	m.want(1, startProgram(t, respond(strings.Replace(page, "8", "9", 1))).replay(pages+"#1")+" --diff --baseline recording", "Total 9")
+	m.want(1, startProgram(t, respond(`{"id":null}`)).replay(file+"#2")+" --diff --baseline recording", ".id is")
 }

@@ -86,7 +86,7 @@ func (m *machine) save(exchanges ...exchange) string {
 			m.T.Fatalf("the file is invalid after %d requests", n)
 		}
 	}
-	file.Close()
+	check(m.T, file.Close())
 	return path
 }
 
@@ -538,4 +538,26 @@ func TestSaveKeepsOtherFiles(t *testing.T) {
 	if code == 0 || code == 5 || !strings.Contains(read(t, old), "/old") || read(t, source) != "package main" {
 		t.Errorf("a catch without a cluster exited with %d, or changed a file", code)
 	}
+}
+
+func TestSessionOnSharedLocalhostIsNoDestination(t *testing.T) {
+	m, stranger := newMachine(t), startProgram(t, respond("ok"))
+	m.port = int(netip.MustParseAddrPort(stranger.address).Port())
+	file := m.save(get("/pay", "ok"))
+	stop, err := inspector.ServeSession(m.dir, []capture.Destination{{Cluster: "context mine", Namespace: "shop", Workload: "api"}},
+		nil, nil, func(err error) { t.Error(err) })
+	check(t, err)
+	defer stop()
+	for _, line := range []string{"replay", "replay " + file + " --expect 2xx", "replay " + file + " --diff"} {
+		m.want(5, line, "shares this machine's localhost", "--to PORT")
+	}
+	h := inspector.Open(t.Context(), m.dir)
+	list, err := h.List(t.Context(), "")
+	check(t, err)
+	if _, err := h.Replay(t.Context(), list.Matches[0].ID); err == nil || !strings.Contains(err.Error(), "shares") {
+		t.Errorf("the console's replay: %v", err)
+	}
+	m.want(0, "replay --curl", "http://localhost:PORT/pay")
+	m.want(0, stranger.replay(file)+" --expect 2xx")
+	stranger.wantSeen(t, "GET /pay|")
 }

@@ -72,15 +72,18 @@ func (s *saver) note(d inspector.Detail) {
 }
 
 // finish closes the file and says what it holds, however the catch has ended.
-func (s *saver) finish(a *cli.App, c client.Catch) {
+func (s *saver) finish(a *cli.App, c client.Catch) error {
 	if s.file == nil || s.file.Count == 0 {
-		return
+		return nil
 	}
-	s.file.Close()
 	path := errs.ShellQuote(s.path)
+	if err := s.file.Close(); err != nil {
+		return fmt.Errorf("%s has its requests, but a credential of one may be unmasked in an earlier one: %w", path, err)
+	}
 	a.Printer().Notef("Saved %s to %s. It is your callers' data: only the credentials that trivet recognized are masked.",
 		countOf(s.file.Count, "request"), path)
 	a.Printer().Notef("%s", s.suggestCheck(c))
+	return nil
 }
 
 // suggestCheck returns the next step. It never repeats a write that has succeeded without saying so, nor several.

@@ -20,7 +20,6 @@ func (r *runner) serveReplays(
 	if !r.hasOwnLocalhost() && len(r.app.ListLocalPorts(ctx, rt.Pool, rt.Pod.Namespace, rt.Pod.Workload)) > 0 {
 		rt.Summary = append(rt.Summary, "the command shares localhost with "+rt.Pod.Workload+
 			": make it listen on another port, and add --to PORT to 'trivet replay'")
-		return nil // a replay must not take the workload on localhost for this session's program
 	}
 	c, err := r.app.Context()
 	if err != nil {
@@ -43,6 +42,9 @@ func (r *runner) serveReplays(
 			return nil, fmt.Errorf("in the session, %s leads to another container of the pod", address)
 		}
 		return r.dialCommand(ctx, network, address)
+	}
+	if !r.hasOwnLocalhost() {
+		dialOwnProgram = nil
 	}
 	stop, err := inspector.ServeSession(dir, destinations, dialOwnProgram, roundTrips, rt.Warn)
 	if err == nil {

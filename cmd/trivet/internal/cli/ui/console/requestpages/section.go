@@ -2,7 +2,6 @@ package requestpages
 
 import (
 	"embed"
-	"encoding/json"
 	"errors"
 	"html/template"
 	"net/url"
@@ -117,12 +116,6 @@ func exportHAR(r *console.Request, h *inspector.History) (console.File, error) {
 		}
 		rows = l.Matches
 	}
-	content, err := inspector.EncodeHAR(func(yield func(json.RawMessage, error) bool) {
-		for _, row := range rows {
-			if !yield(h.HAREntry(row.ID)) {
-				return
-			}
-		}
-	})
+	content, err := h.EncodeHAR(render.Map(rows, func(row inspector.Summary) string { return row.ID })...)
 	return console.File{Name: "trivet-" + time.Now().Format("20060102-150405") + ".har", Content: content}, err
 }
