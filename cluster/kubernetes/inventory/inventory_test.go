@@ -189,13 +189,14 @@ func TestPodSpec(t *testing.T) {
 	fx.put("Pod", "p", "", `spec: {nodeName: n1, volumes: [{name: host, hostPath: {path: /}}],
 		initContainers: [{name: init}, {name: traffic-agent, restartPolicy: Always, startupProbe: {grpc: {port: 9, service: s}}}],
 		containers: [{name: app, ports: [{name: tls, containerPort: 8443}], volumeMounts: [{name: host, mountPath: mnt/}],
-			startupProbe: {tcpSocket: {port: missing}}, readinessProbe: {exec: {command: [check]}},
-			livenessProbe: {httpGet: {scheme: HTTPS, port: tls, path: live, httpHeaders: [{name: A, value: b}]}}}]}`)
+			startupProbe: {tcpSocket: {port: missing}}, readinessProbe: {exec: {command: [check, -p, SECRET, "http://u:SECRET@db/up?k=SECRET", "localhost:80/a"]}},
+			livenessProbe: {httpGet: {scheme: HTTPS, port: tls, path: "live?k=SECRET",
+				httpHeaders: [{name: Authorization, value: SECRET}, {name: User-Agent, value: b}]}}}]}`)
 	pod, spec := fx.find("p").GetPods()[0], new(nodev1.PodSpec)
 	fx.must(proto.Unmarshal(pod.GetSpec(), spec))
 	expectProto(t, spec, `containers {name: "app" volumes {path: "/mnt" host_path: true}
-			probes {kind: KIND_HTTPS purpose: "liveness" port: 8443 path: "/live" headers {key: "A" value: "b"}}
-			probes {kind: KIND_EXEC purpose: "readiness" command: "check"}}
+			probes {kind: KIND_HTTPS purpose: "liveness" port: 8443 path: "/live" headers {key: "User-Agent" value: "b"}}
+			probes {kind: KIND_EXEC purpose: "readiness" command: ["check", "localhost:0/up", "localhost:80/a"]}}
 		containers {name: "traffic-agent" probes {kind: KIND_GRPC purpose: "startup" port: 9 path: "s"}}`)
 	fx.expect("sidecar", pod.GetSidecar(), "true")
 	fx.expect("phase", pod.GetPhase(), "POD_PHASE_PENDING")

@@ -225,13 +225,19 @@ func toVolumeMount(m corev1.VolumeMount, v *corev1.Volume) *nodev1.VolumeMount {
 }
 
 // toProbe converts a probe. It returns nil if there is none or its port does not exist.
+//
+// Arguments, queries and headers often hold passwords, and the result is stored unencrypted. So it has
+// only what tells a probe's requests from others.
 func toProbe(purpose string, p *corev1.Probe, ports []corev1.ContainerPort) *nodev1.Probe {
 	out := &nodev1.Probe{Purpose: purpose}
 	switch {
 	case p == nil:
 		return nil
 	case p.Exec != nil:
-		out.Kind, out.Command = nodev1.Probe_KIND_EXEC, p.Exec.Command
+		out.Kind, out.Command = nodev1.Probe_KIND_EXEC, slices.Clone(p.Exec.Command[:min(1, len(p.Exec.Command))])
+		for _, u := range kube.FindProbeURLs(p.Exec.Command) {
+			out.Command = append(out.Command, u.String())
+		}
 		return out
 	case p.TCPSocket != nil:
 		out.Kind, out.Port = nodev1.Probe_KIND_TCP, portNumber(p.TCPSocket.Port, ports)
@@ -240,12 +246,15 @@ func toProbe(purpose string, p *corev1.Probe, ports []corev1.ContainerPort) *nod
 		out.Path = ptr.Deref(p.GRPC.Service, "")
 	case p.HTTPGet != nil:
 		out.Kind, out.Port = nodev1.Probe_KIND_HTTP, portNumber(p.HTTPGet.Port, ports)
-		out.Path, out.Headers = "/"+strings.TrimPrefix(p.HTTPGet.Path, "/"), make(map[string]string)
+		path, _, _ := strings.Cut(p.HTTPGet.Path, "?")
+		out.Path, out.Headers = "/"+strings.TrimPrefix(path, "/"), make(map[string]string)
 		if p.HTTPGet.Scheme == corev1.URISchemeHTTPS {
 			out.Kind = nodev1.Probe_KIND_HTTPS
 		}
 		for _, h := range slices.Backward(p.HTTPGet.HTTPHeaders) { // the first value wins
-			out.Headers[h.Name] = h.Value
+			if strings.EqualFold(h.Name, "user-agent") {
+				out.Headers[h.Name] = h.Value
+			}
 		}
 	}
 	if out.GetPort() == 0 {

@@ -8,12 +8,11 @@ import (
 	"net/http"
 	"net/url"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/kube"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -26,14 +25,8 @@ var toolAgents = []string{"Wget", "curl/", "Python-urllib/", "python-requests/"}
 // offlineCommands are programs that do not use the network.
 var offlineCommands = []string{"cat", "echo", "grep", "ls", "pgrep", "pidof", "stat", "test", "true"}
 
-// maxCommandURLs bounds the rules that one exec probe adds.
-const maxCommandURLs = 16
-
 // maxGuesses bounds the rules that all probes of a pod add, which each of its ports repeats.
 const maxGuesses = 64
-
-// urlPattern finds the port and path of local URLs in a command line.
-var urlPattern = regexp.MustCompile(`(?:https?://[^\s/:'"\[]+|localhost|127\.0\.0\.1|\[::1\])(?::([^\s/'"]+))?(/[^\s'"|&;)]*)`)
 
 // A rule selects requests that may be probes.
 type rule struct {
@@ -158,13 +151,9 @@ func requestPath(target string) string {
 
 // commandPaths returns a guess for each path, except "/", that command requests.
 func commandPaths(command []string) (guesses []guess) {
-	for _, m := range urlPattern.FindAllStringSubmatch(strings.Join(command, " "), maxCommandURLs) {
-		port, err := strconv.ParseUint(m[1], 10, 16)
-		if err != nil {
-			port = 0 // it may be a variable
-		}
-		if path := requestPath(m[2]); path != "/" {
-			guesses = append(guesses, guessPath(path, uint16(port)))
+	for _, u := range kube.FindProbeURLs(command) {
+		if path := requestPath(u.Path); path != "/" {
+			guesses = append(guesses, guessPath(path, u.Port))
 		}
 	}
 	return guesses

@@ -2123,11 +2123,11 @@ type Probe struct {
 	Purpose string `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
 	// The port number, with names resolved. Zero for KIND_EXEC.
 	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
-	// The HTTP path and query, or the gRPC service name.
+	// The HTTP path, or the gRPC service name.
 	Path string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
-	// Custom HTTP headers.
+	// The header User-Agent, if the probe sets it. Others may hold credentials.
 	Headers map[string]string `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// For KIND_EXEC, the command and its arguments.
+	// For KIND_EXEC, the program, and the ports and paths of the URLs in its arguments.
 	Command       []string `protobuf:"bytes,6,rep,name=command,proto3" json:"command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
