@@ -8,7 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"trivet/internal/auth/pki"
 	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 	_ "trivet/test/kit/strict"
 )
 
@@ -50,5 +52,16 @@ func TestPolicyRoundTrip(t *testing.T) {
 	want.ChangedAt, want.CreateRevision, want.ModifyRevision = 0, 0, 0
 	if !proto.Equal(got, want) {
 		t.Errorf("round trip = %v, want %v", got, want)
+	}
+}
+
+func TestStrangersDoNotSeeWhatACatchLooksFor(t *testing.T) {
+	row := &commandv1.InterceptRow{Spec: &commandv1.InterceptSpec{Catch: &nodev1.Catch{Statuses: []string{"500"}, ResponseText: "ann@a.io"}}}
+	for role, want := range map[pki.Role]string{pki.RoleClient: "(hidden)", pki.RoleViewer: "(hidden)", pki.RoleOperator: "`ann@a.io`"} {
+		i := toIntercept(row)
+		hideFromStranger(role, i)
+		if i.GetCatch() != "status 500, response contains "+want {
+			t.Errorf("the role %s sees %q", role, i.GetCatch())
+		}
 	}
 }

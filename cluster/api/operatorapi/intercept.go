@@ -177,7 +177,7 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 		i := s.describeIntercept(root, found[0])
 		i.OtherWorkloads = listOtherWorkloads(root, found[0])
 		if !s.isOwn(ctx, found[0]) {
-			i.HeaderFilters = hideFromStranger(ctx, i.GetHeaderFilters())
+			hideFromStranger(roles.Caller(ctx).Role, i)
 		}
 		return i, nil
 	case 0:

@@ -10,6 +10,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -18,12 +19,14 @@ import (
 // An interceptConverter returns the public form of an intercept.
 type interceptConverter func(*commandv1.InterceptRow) *operatorv1.Intercept
 
-// hideFromStranger returns header filters as a caller who does not own them may see them. Their values may be credentials.
-func hideFromStranger(ctx context.Context, headers map[string]string) map[string]string {
-	if roles.Caller(ctx).Role == pki.RoleOperator {
-		return httpfilter.HideKey(headers)
+// hideFromStranger removes from i what a caller of a role must not see who does not own it. The values
+// that it selects by may be credentials.
+func hideFromStranger(role pki.Role, i *operatorv1.Intercept) {
+	if role == pki.RoleOperator {
+		i.HeaderFilters = httpfilter.HideKey(i.GetHeaderFilters())
+		return
 	}
-	return httpfilter.HideValues(headers)
+	i.HeaderFilters, i.Catch = httpfilter.HideValues(i.GetHeaderFilters()), httpcatch.HideText(i.GetCatch())
 }
 
 // newInterceptConverter returns a converter that adds the traffic rates if req asks for them.
@@ -34,7 +37,7 @@ func (s *Service) newInterceptConverter(
 	convert := func(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		i := s.describeIntercept(root, row)
 		if row.GetIdentity() != caller {
-			i.HeaderFilters = hideFromStranger(ctx, i.GetHeaderFilters())
+			hideFromStranger(roles.Caller(ctx).Role, i)
 		} else if !row.GetRevoked() {
 			i.IngressUrl = catalog.FindIngressURL(root.WorkloadOf(row.GetSpec()), row.GetSpec())
 		}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -115,7 +116,7 @@ func (w *watcher) send(b fsm.Batch) error {
 		}
 		change := toChange(e)
 		if i := change.GetIntercept(); i != nil {
-			i.HeaderFilters = hideFromStranger(w.stream.Context(), i.GetHeaderFilters())
+			hideFromStranger(roles.Caller(w.stream.Context()).Role, i)
 		}
 		out.Changes, size = append(out.Changes, change), size+proto.Size(change)
 	}

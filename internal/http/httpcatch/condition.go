@@ -143,10 +143,21 @@ func (c *Condition) String() string {
 		parts = append(parts, "slower than "+c.slowerThan.String())
 	}
 	if c != nil && c.text != "" {
-		parts = append(parts, fmt.Sprintf("response contains %#q", c.text))
+		parts = append(parts, fmt.Sprintf("%s%#q", textLabel, c.text))
 	}
 	return strings.Join(parts, ", ")
 }
+
+// HideText returns a result of [Condition.String] without the text to look for, which may be a caller's data.
+func HideText(description string) string {
+	if before, _, found := strings.Cut(description, textLabel); found {
+		return before + textLabel + "(hidden)"
+	}
+	return description
+}
+
+// textLabel precedes the text, which ends the description of a condition.
+const textLabel = "response contains "
 
 // An Outcome holds the known results of an exchange.
 type Outcome struct {
