@@ -33,16 +33,20 @@ func (c *call) findGaps(req selection, period store.Range) (gaps []*rowv1.Gap) {
 			(coversNamespace(g) || selects(rowset.ColumnWorkload, g.Workload)) &&
 			c.mayObserveGap(g)
 		if selected || !g.Scoped {
-			gaps = append(gaps, &rowv1.Gap{
-				Cause:     string(g.Cause),
-				StartTime: timestamppb.New(g.From),
-				EndTime:   timestamppb.New(g.To),
-				Namespace: g.Namespace,
-				Workload:  g.Workload,
-			})
+			gaps = append(gaps, encodeGap(g))
 		}
 	}
 	return gaps
+}
+
+func encodeGap(g store.Gap) *rowv1.Gap {
+	return &rowv1.Gap{
+		Cause:     string(g.Cause),
+		StartTime: timestamppb.New(g.From),
+		EndTime:   timestamppb.New(g.To),
+		Namespace: g.Namespace,
+		Workload:  g.Workload,
+	}
 }
 
 // coversNamespace reports whether g may have held rows of any workload of its namespace. A gap without a

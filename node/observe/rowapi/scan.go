@@ -252,6 +252,9 @@ func (s *scan) flush() error {
 
 func (s *scan) sendGaps() error {
 	gaps := s.findGaps(s.req, s.bounds)
+	if g, ok := s.cfg.Store.Expired(s.req.GetModule(), s.bounds); ok {
+		gaps = append(gaps, encodeGap(g))
+	}
 	if len(gaps) == 0 {
 		return nil
 	}

@@ -27,6 +27,7 @@ const (
 	CauseEvicted Cause = "the store reached its size limit"
 	CauseDamaged Cause = "the store was damaged"
 	CausePurged  Cause = "the rows were purged"
+	CauseExpired Cause = "the node keeps no older rows"
 )
 
 // Causes of periods in which a module did not run.
@@ -183,6 +184,25 @@ func (s *Store) Start(module string) time.Time {
 	return limit
 }
 
+// Expired returns the start of r if a module's rows of that period have expired. A range without
+// a start asks for what is stored, and so lacks nothing.
+func (s *Store) Expired(module string, r Range) (_ Gap, ok bool) {
+	// A query for exactly the age limit takes some time to arrive, and clocks differ.
+	const tolerance = time.Minute
+	t := s.table(module)
+	if t == nil || r.Since.IsZero() {
+		return Gap{}, false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	started, limit := t.history.Started, time.Now().Add(-s.opts.Age)
+	gap := Gap{Cause: CauseExpired, From: r.Since, To: limit}
+	if started.After(gap.From) {
+		gap.From = started
+	}
+	return gap, !started.IsZero() && limit.Sub(gap.From) > tolerance
+}
+
 // RecordStop records that a module stopped capturing events at the given time.
 func (s *Store) RecordStop(module string, at time.Time, cause Cause) {
 	if t := s.table(module); t != nil {
@@ -190,7 +210,7 @@ func (s *Store) RecordStop(module string, at time.Time, cause Cause) {
 	}
 }
 
-// Gaps returns the gaps that overlap r. Rows that expired are no gap.
+// Gaps returns the gaps that overlap r. For the rows that have expired, see [Store.Expired].
 // Call Gaps after [Store.Scan], to include the rows that were lost during the scan.
 func (s *Store) Gaps(module string, r Range) []Gap {
 	t := s.table(module)

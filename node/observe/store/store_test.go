@@ -256,3 +256,24 @@ func BenchmarkAppend(b *testing.B) {
 	}
 	b.ReportMetric(float64(b.Elapsed())/float64(f.Status()["m"].Written), "ns/row")
 }
+
+func TestPeriodBeyondTheAgeLimitIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, started := openFixture(t, t.TempDir(), Options{Age: time.Hour}), time.Now()
+		f.write("m", block(0, 1))
+		f.RecordStart("m")
+		week := Range{Since: started.Add(-7 * 24 * time.Hour)}
+		if gap, ok := f.Expired("m", week); ok {
+			t.Errorf("before any row has expired: %+v", gap)
+		}
+		time.Sleep(3 * time.Hour)
+		if gap, ok := f.Expired("m", week); !ok || !gap.From.Equal(started) || gap.To.Sub(started) != 2*time.Hour {
+			t.Errorf("Expired() = %+v, %t; want the first two hours", gap, ok)
+		}
+		for _, r := range []Range{{}, {Since: time.Now().Add(-time.Hour - time.Second)}} {
+			if gap, ok := f.Expired("m", r); ok {
+				t.Errorf("Expired(%+v) = %+v", r, gap)
+			}
+		}
+	})
+}
