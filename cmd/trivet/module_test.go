@@ -131,6 +131,7 @@ func TestSavedEventsGiveTheSameRows(t *testing.T) {
 	args := []string{"run", dir, "--param", fmt.Sprint("min_uid=", uid), "--count", "3", "--columns", "cgroup,command,exits", "-o", "jsonl"}
 	live := run("", append(args, "--save-events", file)...)
 	run("no WebAssembly guest", "run", "exec-snoop", "--save-events", file) // must keep the file
+	run("cannot keep an event out", append(args, "--save-events", file, "--filter", "command=sleep")...)
 	edit("program.bpf.c", "uid < min_uid", "uid <= min_uid")
 	if replayed := run("", append(args, "--events", file)...); replayed != live || !strings.Contains(live, "sleep") {
 		t.Errorf("rows of the saved events:\n%swant:\n%s", replayed, live)

@@ -84,6 +84,10 @@ layout, or one of these built-in modules:
   trivet module run log-patterns --events logs.events`,
 		Args: cli.OneArg("a MODULE"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
+			if f := cmd.Flags(); r.saveEvents != "" && (f.Changed("filter") || f.Changed("workload") || f.Changed("namespace")) {
+				return render.Usagef("--filter, -w and -n select rows, and cannot keep an event out of the file of --save-events").
+					WithHint("leave them out, and limit the events with the module's parameters")
+			}
 			if r.events == "" {
 				return cmp.Or(a.RequireStreamingFormat(cmd), requireRoot())
 			}

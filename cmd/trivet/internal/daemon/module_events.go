@@ -55,7 +55,7 @@ func (r *moduleRun) runAndSave(ctx context.Context, b *modbundle.Bundle) error {
 	if err != nil {
 		return errors.Join(runErr, fmt.Errorf("save events: %w", err))
 	}
-	r.app.Printer().Notef("Saved all events to %s, also those whose rows were not shown. Feed them to a guest with --events.", r.saveEvents)
+	r.app.Printer().Notef("Saved the events to %s. Feed them to a guest with --events.", r.saveEvents)
 	return runErr
 }
 
