@@ -300,8 +300,10 @@ async function replay(flags, file = vscode.window.activeTextEditor?.document.uri
     return;
   }
   const args = ['replay', file.fsPath, ...flags];
-  // A browser's file does not say which workload and port its requests are for.
-  if (!(await fs.promises.readFile(file.fsPath)).includes('"_trivet"')) {
+  // A browser's file does not say which workload and port its requests are for. Without a localhost
+  // of its own, a session knows its program's port only from an intercept.
+  const lacksPort = process.platform !== 'linux' && !getChoice(folder)?.port;
+  if (lacksPort || !(await fs.promises.readFile(file.fsPath)).includes('"_trivet"')) {
     const port = await askForPort(getChoice(folder)?.port?.split(':')[0]);
     if (!port) {
       return;

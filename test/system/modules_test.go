@@ -99,7 +99,8 @@ func testRestartKeepsParameters(t *testing.T, c *harness.Cluster) {
 		{"--on=", "--param max_arguments=0 --param uid=8"},
 		{"--bake=0", "--param max_arguments=0 --param uid=8"},
 	} {
-		if r := c.MustRun(t, "module", "deploy", "exec-snoop", step.flag); !strings.Contains(r.Err, "exec-snoop keeps "+step.kept+"\n") {
+		r := c.MustRun(t, "module", "deploy", "exec-snoop", step.flag)
+		if !strings.Contains(strings.ReplaceAll(r.Err, "'", ""), "exec-snoop keeps "+step.kept+"\n") {
 			t.Errorf("deploy %s printed %s, want it to keep %s", step.flag, r.Err, step.kept)
 		}
 	}

@@ -52,7 +52,8 @@ func (set secretSet) maskValue(value any) any {
 		}
 	case object:
 		for key := range v {
-			if text, _ := v[key].(string); key == "text" && v["encoding"] == "base64" {
+			if key == "text" && v["encoding"] == "base64" {
+				text, _ := v[key].(string)
 				body, _ := base64.StdEncoding.DecodeString(text) // harBody has encoded it
 				v[key] = []byte(mask(string(body), toAsterisks))
 			} else {

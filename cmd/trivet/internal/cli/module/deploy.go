@@ -125,7 +125,8 @@ func keepSettings(ctx context.Context, a *cli.App, api modulesAPI, loader *Loade
 	for _, name := range slices.Sorted(maps.Keys(stored.Manifest.Params)) {
 		value := stored.Manifest.Params[name]
 		isSet := slices.ContainsFunc(loader.params, func(pair string) bool { return strings.HasPrefix(pair, name+"=") })
-		if pair := name + "=" + string(value); !isSet && value != builtin.Manifest.Params[name] {
+		if !isSet && value != builtin.Manifest.Params[name] {
+			pair := name + "=" + string(value)
 			loader.params, kept = append(loader.params, pair), append(kept, "--param "+errs.ShellQuote(pair))
 		}
 	}
