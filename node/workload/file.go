@@ -129,7 +129,9 @@ func (f *File) update(ctx context.Context, force bool) {
 	f.invalid.Store(err != nil)
 	if err != nil {
 		f.rejected.Add(1)
-		f.logger.Error("invalid workload file; keeping the last valid version", "file", f.path, "err", err)
+		// err can quote an environment, which the readers of the log may not see.
+		f.logger.Error("invalid or missing workload file; keeping the last valid version", "file", f.path,
+			"hint", "run `trivet node --check config` for the cause")
 		return
 	}
 	f.latest.Put(set.refresh())

@@ -3,7 +3,9 @@
 package workload_test
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -11,6 +13,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -287,4 +290,26 @@ func TestFileReload(t *testing.T) {
 	}
 	f.Reload()
 	await("a reload without a change", changed)
+}
+
+func TestLogQuotesNoEnvironment(t *testing.T) {
+	t.Parallel()
+	path, log := filepath.Join(t.TempDir(), "workloads.yaml"), new(bytes.Buffer)
+	if err := os.WriteFile(path, []byte(validFile), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f, err := workload.Open(path, "node-a", slog.New(slog.NewTextHandler(log, nil)))
+	if err = errors.Join(err, os.WriteFile(path, []byte("workloads: [{pods: [{containers: [{env: DB=hunter2}]}]}]"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { f.Run(ctx) })
+	f.Reload()
+	wait.Until(t, "the file is rejected", f.IsInvalid)
+	cancel()
+	running.Wait()
+	if text := log.String(); strings.Contains(text, "hunter2") || !strings.Contains(text, "--check config") {
+		t.Errorf("the log has %s", text)
+	}
 }
