@@ -58,9 +58,8 @@ func (p *Pod) Environment(ctx context.Context, container string) (env map[string
 	if declared, err := p.findDeclared(container); err != nil {
 		return nil, nil, err
 	} else if declared != nil {
-		r := p.newResolver(ctx)
-		env, warning := r.resolveEnvironment(declared)
-		return env, []error{warning.WithHint("%s", p.suggestFixes(r, envHint))}, nil
+		env, warning := p.resolveContainer(ctx, declared)
+		return env, []error{warning}, nil
 	}
 	info, err := p.describeContainer(ctx, &carrierv1.PodStream{
 		Action: &carrierv1.PodStream_Environment{Environment: p.selectContainer(container)},

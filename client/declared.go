@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -9,7 +8,6 @@ import (
 	"io/fs"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -42,63 +40,66 @@ func (p *Pod) findDeclared(container string) (*carrierv1.DeclaredContainer, erro
 // A resolver builds an environment or volumes from a specification, as the kubelet would.
 type resolver struct {
 	// read returns the keys of a ConfigMap or a Secret, and is called once for each.
-	read    func(kubelogin.DataKind, string) (map[string]string, error)
+	read    func(kubelogin.DataKind, string) (kubelogin.Data, error)
 	objects map[string]dataObject // by KIND/NAME
 	// forbidden has the objects that the user may not read, as KIND/NAME.
 	forbidden []string
 }
 
 type dataObject struct {
-	data map[string]string
+	data kubelogin.Data
 	err  error
 }
 
 func (p *Pod) newResolver(ctx context.Context) *resolver {
-	return &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, name string) (map[string]string, error) {
+	return &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, name string) (kubelogin.Data, error) {
 		if p.pool.kubernetes == nil {
-			return nil, errors.New("this context has no kubeconfig")
+			return kubelogin.Data{}, errors.New("this context has no kubeconfig")
 		}
 		return p.pool.kubernetes.ReadData(ctx, kind, p.opts.Namespace, name)
 	}}
 }
 
-// resolve returns the values of variables or files by name, and describes the missing ones.
-func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[string]string, missing []string) {
-	values = map[string]string{}
+// resolve adds variables or files to s.
+func (r *resolver) resolve(s *scope, entries []*carrierv1.DeclaredVariable) {
 	for _, v := range entries {
-		var kind kubelogin.DataKind
-		var name string
 		switch source := v.GetSource().(type) {
 		case *carrierv1.DeclaredVariable_Value:
-			values[v.GetName()] = expandReferences(source.Value, values)
-			continue
+			s.setExpanded(v.GetName(), source.Value)
 		case *carrierv1.DeclaredVariable_ConfigMap:
-			kind, name = kubelogin.ConfigMap, source.ConfigMap
+			r.resolveKeys(s, v, kubelogin.ConfigMap, source.ConfigMap)
 		case *carrierv1.DeclaredVariable_Secret:
-			kind, name = kubelogin.Secret, source.Secret
+			r.resolveKeys(s, v, kubelogin.Secret, source.Secret)
 		default:
-			missing = append(missing, fmt.Sprintf("%s (%s)", cmp.Or(v.GetName(), "the content"), v.GetField()))
-			continue
-		}
-		ref, o := r.readOnce(kind, name)
-		value, found := o.data[v.GetKey()]
-		absent := errors.Is(o.err, kubelogin.ErrNotFound) || (o.err == nil && !found)
-		switch {
-		case o.err == nil && v.GetKey() == "":
-			for key, value := range o.data {
-				values[v.GetName()+key] = value
-			}
-		case found:
-			values[v.GetName()] = value
-		case absent && v.GetOptional():
-		case v.GetKey() == "":
-			missing = append(missing, fmt.Sprintf("the keys of %s (%s)", ref, explainUnread(o.err)))
-		default:
-			delete(values, v.GetName()) // an earlier value would be the wrong one
-			missing = append(missing, fmt.Sprintf("%s (%s: %s)", v.GetName(), ref, explainUnread(o.err)))
+			s.setUnknown(v.GetName(), v.GetField())
 		}
 	}
-	return values, missing
+}
+
+// resolveKeys adds one key of an object to s, or all of them.
+func (r *resolver) resolveKeys(s *scope, v *carrierv1.DeclaredVariable, kind kubelogin.DataKind, name string) {
+	ref, o := r.readOnce(kind, name)
+	data := o.data.Values
+	if s.isVolume {
+		data = map[string]string{}
+		maps.Copy(data, o.data.Values)
+		maps.Copy(data, o.data.Binary)
+	}
+	value, found := data[v.GetKey()]
+	absent := errors.Is(o.err, kubelogin.ErrNotFound) || (o.err == nil && !found)
+	switch {
+	case o.err == nil && v.GetKey() == "":
+		for key, value := range data {
+			s.set(v.GetName()+key, value)
+		}
+	case found:
+		s.set(v.GetName(), value)
+	case absent && v.GetOptional():
+	case v.GetKey() == "":
+		s.gaps = append(s.gaps, gap{v.GetName(), fmt.Sprintf("the keys of %s (%s)", ref, explainUnread(o.err))})
+	default:
+		s.setUnknown(v.GetName(), ref+": "+explainUnread(o.err))
+	}
 }
 
 // readOnce returns a ConfigMap or a Secret, and its name as KIND/NAME. It remembers errors too.
@@ -128,20 +129,41 @@ func explainUnread(err error) string {
 	return errs.From(err).Message
 }
 
-// resolveEnvironment returns the variables of c, and a warning about the variables that it cannot resolve.
-func (r *resolver) resolveEnvironment(c *carrierv1.DeclaredContainer) (map[string]string, *errs.Error) {
-	env, missing := r.resolve(c.GetVariables())
+// resolveEnvironment returns the variables of c, and describes the missing ones.
+func (r *resolver) resolveEnvironment(
+	c *carrierv1.DeclaredContainer, common *carrierv1.DeclaredEnvironment,
+) (env map[string]string, missing []string) {
+	s := newScope(common)
+	// The kubelet looks at the Services last, so everything else replaces their variables.
+	maps.Copy(s.values, common.GetServiceVariables())
+	if common.GetServicesOmitted() {
+		s.gaps = append(s.gaps, gap{description: "those of some Services (too many)"})
+	}
+	r.resolve(s, c.GetVariables())
+	return s.values, s.listMissing()
+}
+
+// resolveContainer returns the variables of c, and a warning about those that it lacks.
+func (p *Pod) resolveContainer(ctx context.Context, c *carrierv1.DeclaredContainer) (map[string]string, error) {
+	r := p.newResolver(ctx)
+	env, missing := r.resolveEnvironment(c, p.currentGrants().GetDeclaredEnvironment())
 	text := fmt.Sprintf("container %s has not been created, so its environment lacks the variables of its image", c.GetName())
+	if p.SubstituteWorkload() != "" {
+		text += " and of admission webhooks"
+	}
 	if len(missing) > 0 {
 		text += ", and " + strings.Join(missing, ", ")
 	}
-	return env, errs.Errorf(codes.FailedPrecondition, "%s", text)
+	return env, errs.Errorf(codes.FailedPrecondition, "%s", text).WithHint("%s", p.suggestFixes(r, envHint))
 }
 
 // resolveVolume returns the files and directories of v, and describes the missing ones. There
 // are no files if the whole volume is missing.
 func (r *resolver) resolveVolume(v *carrierv1.DeclaredVolume) (files []VolumeFile, missing []string) {
-	values, missing := r.resolve(v.GetFiles())
+	s := newScope(nil)
+	s.isVolume = true
+	r.resolve(s, v.GetFiles())
+	values, missing := s.values, s.listMissing()
 	mounted, dirs := path.Join("/", v.GetSubPath()), map[string]bool{}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		inVolume := path.Join("/", name)
@@ -236,19 +258,4 @@ func suggestReadGrant(namespace, user string, refs []string) string {
 				role, errs.ShellQuote(user), errs.ShellQuote(namespace)))
 	}
 	return strings.Join(commands, " && ")
-}
-
-var referencePattern = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
-
-// expandReferences replaces $(NAME) and $$ as Kubernetes does. An unknown name remains.
-func expandReferences(value string, env map[string]string) string {
-	return referencePattern.ReplaceAllStringFunc(value, func(match string) string {
-		if match == "$$" {
-			return "$"
-		}
-		if replacement, ok := env[match[2:len(match)-1]]; ok {
-			return replacement
-		}
-		return match
-	})
 }

@@ -21,39 +21,84 @@ func TestResolveVariables(t *testing.T) {
 		variables {name: "HOST" config_map: "settings" key: "host"}
 		variables {name: "P_port" secret: "db" key: "port"}
 		variables {name: "ABSENT" config_map: "gone" key: "k" optional: true}
-		variables {name: "URL" value: "$(HOST)/$$(HOST)/$(UNKNOWN)"} variables {name: "UID" field: "metadata.uid"}`), c); err != nil {
+		variables {name: "URL" value: "$(HOST)/$$(HOST)/$(no key)"} variables {name: "UID" field: "metadata.uid"}`), c); err != nil {
 		t.Fatal(err)
 	}
 	var reads []string
-	r := &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, name string) (map[string]string, error) {
+	r := &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, name string) (kubelogin.Data, error) {
 		reads = append(reads, name)
 		switch {
 		case kind == kubelogin.Secret:
-			return nil, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
+			return kubelogin.Data{}, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
 		case name == "gone":
-			return nil, kubelogin.ErrNotFound
+			return kubelogin.Data{}, kubelogin.ErrNotFound
 		}
-		return map[string]string{"host": "db", "port": "1"}, nil
+		return kubelogin.Data{Values: map[string]string{"host": "db", "port": "1"}}, nil
 	}}
-	env, warning := r.resolveEnvironment(c)
-	if got, want := fmt.Sprint(env, reads), "map[HOST:db P_host:db URL:db/$(HOST)/$(UNKNOWN)] [settings db gone]"; got != want {
+	env, missing := r.resolveEnvironment(c, nil)
+	if got, want := fmt.Sprint(env, reads), "map[HOST:db P_host:db URL:db/$(HOST)/$(no key)] [settings db gone]"; got != want {
 		t.Errorf("environment and reads = %s, want %s", got, want)
 	}
 	const want = "the keys of secret/db (you may not get it), P_port (secret/db: you may not get it), UID (metadata.uid)"
-	if !strings.HasSuffix(warning.Message, want) {
-		t.Errorf("warning = %q, want one that ends with %q", warning, want)
+	if got := strings.Join(missing, ", "); got != want {
+		t.Errorf("missing = %q, want %q", got, want)
 	}
 	if got := suggestReadGrant("shop", "ann", r.forbidden); !strings.Contains(got, "--verb get --resource secret --resource-name db -n shop && ") {
 		t.Errorf("grant = %s, want one for only the Secret", got)
 	}
 }
 
-func TestResolveVolume(t *testing.T) {
-	r := &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, _ string) (map[string]string, error) {
-		if kind == kubelogin.Secret {
-			return nil, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
+func TestVariablesAreExactOrMissing(t *testing.T) {
+	r := &resolver{objects: map[string]dataObject{}, read: func(_ kubelogin.DataKind, name string) (kubelogin.Data, error) {
+		data, ok := map[string]kubelogin.Data{
+			"text":   {Values: map[string]string{"K": "$$"}, Binary: map[string]string{"BIN": "b"}},
+			"raw":    {Values: map[string]string{"NUL": "\x00", "LATIN": "\xe9"}},
+			"large":  {Values: map[string]string{"L": strings.Repeat("x", maxVariableBytes)}},
+			"hidden": {Values: map[string]string{"PASSWORD": "p", "TOKEN": "t"}},
+		}[name]
+		if !ok {
+			return data, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
 		}
-		return map[string]string{"a": "1", "b": "$$"}, nil
+		return data, nil
+	}}
+	const service = `service_variables {key: "S" value: "ip"}`
+	const policy = `withheld_variables: "PASS*" excluded_variables: "TOKEN"`
+	for _, tt := range []struct{ common, variables, want string }{
+		{``, `{name: "A" value: "$(B) $$(A) $$$ $( $()$"}, {name: "B" value: ""}`, "map[A:$(B) $(A) $$ $( $()$ B:] []"},
+		{``, `{config_map: "text"}, {name: "A" value: "$(K)$(BIN)"}`, "map[A:$$$(BIN) K:$$] []"},
+		{``, `{name: "A" config_map: "text" key: "BIN"}`, "map[] [A (configmap/text: no such key)]"},
+		{``, `{name: "A" value: "1"}, {name: "A" config_map: "text" key: "BIN" optional: true}`, "map[A:1] []"},
+		{``, `{name: "A" value: "1"}, {name: "A" secret: "other" key: "k" optional: true}`, "map[] [A (secret/other: you may not get it)]"},
+		{``, `{name: "A" value: "1"}, {name: "A" field: "f"}`, "map[] [A (f)]"},
+		{``, `{name: "A" field: "f"}, {name: "B" value: "$$(A)"}, {name: "A" value: "1"}`, "map[A:1 B:$(A)] []"},
+		{``, `{name: "A" field: "f"}, {name: "B" value: "$(A)"}, {name: "C" value: "$(B)"}`, "map[] [A (f) B (refers to A) C (refers to B)]"},
+		{
+			``, `{name: "P_" secret: "other"}, {name: "A" value: "$(P_X)"}, {name: "B" value: "$(X)"}`,
+			"map[B:$(X)] [the keys of secret/other (you may not get it) A (refers to P_X)]",
+		},
+		{``, `{secret: "raw"}, {secret: "large"}`, "map[] [L (too large) LATIN (not text) NUL (not text)]"},
+		{service, `{name: "A" value: "$(S)"}, {name: "S" value: "$(S):80"}`, "map[A:ip S:ip:80] []"},
+		{service, `{name: "S" field: "f"}, {name: "A" value: "$(S)"}`, "map[] [A (refers to S) S (f)]"},
+		{`services_omitted: true`, `{name: "A" value: "$(S)"}`, "map[] [those of some Services (too many) A (refers to S)]"},
+		{policy, `{secret: "hidden"}, {name: "A" value: "$(PASSWORD)"}, {name: "B" value: "$(TOKEN)"}`, "map[] [A (refers to PASSWORD) B (refers to TOKEN)]"},
+	} {
+		resp := new(carrierv1.WatchPodGrantsResponse)
+		text := fmt.Sprintf("declared_environment {%s} declared {variables: [%s]}", tt.common, tt.variables)
+		if err := prototext.Unmarshal([]byte(text), resp); err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(r.resolveEnvironment(resp.GetDeclared()[0], resp.GetDeclaredEnvironment())); got != tt.want {
+			t.Errorf("%s:\n got %.200s\nwant %s", text, got, tt.want)
+		}
+	}
+}
+
+func TestResolveVolume(t *testing.T) {
+	r := &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, _ string) (kubelogin.Data, error) {
+		if kind == kubelogin.Secret {
+			return kubelogin.Data{}, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
+		}
+		return kubelogin.Data{Values: map[string]string{"a": "1"}, Binary: map[string]string{"b": "$$"}}, nil
 	}}
 	for spec, want := range map[string]string{
 		``:                                      "/v/",

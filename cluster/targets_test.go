@@ -397,3 +397,23 @@ func TestReplacementChoosesContainer(t *testing.T) {
 		}
 	}
 }
+
+func TestDeclaredEnvironmentIsWithheld(t *testing.T) {
+	k := newKubeFixture(t)
+	k.addSet("idle", 0, 8080)
+	k.addSet("other", 1, 8080)
+	k.send("ADDED", "Service", "db", "", "spec: {clusterIPs: [10.96.0.5], ports: [{port: 5432}]}")
+	must(t, errOf(operators(k.Cluster)[0].PutPolicy(k.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
+		Name: "alice", Identities: []string{"spiffe://test/client/alice"}, Namespaces: []string{"default"},
+		AllowConnect: true, AllowEnv: true, WithheldEnvironment: []string{"NODE", "DB_*PORT*"},
+	}})))
+	var resp *carrierv1.WatchPodGrantsResponse
+	wait.Until(t, "the Service has variables", func() bool {
+		resp = k.awaitGrants("idle", "connect", "env")
+		return len(resp.GetDeclaredEnvironment().GetServiceVariables()) > 0
+	})
+	got := fmt.Sprint(resp.GetDeclaredEnvironment().GetServiceVariables(), resp.GetDeclared()[1].GetVariables())
+	if want := "map[DB_SERVICE_HOST:10.96.0.5] []"; got != want {
+		t.Errorf("variables = %s, want %s", got, want)
+	}
+}

@@ -78,6 +78,9 @@ type Authority interface {
 	// Declared returns the containers of a pod that have not been created or, if pod is nil,
 	// the containers of the workload's template. The result may hold secrets.
 	Declared(workload *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer
+	// ServiceVariables returns the variables that the kubelet would derive from Services for the
+	// same pod or template. complete is false if they are too many to return.
+	ServiceVariables(workload *commandv1.WorkloadRow, pod *commandv1.Pod) (variables map[string]string, complete bool)
 	// DescribePods returns the pods of a workload by node and name, with their restarts and
 	// revisions. Unlike the row, it includes the pods that have no node.
 	DescribePods(workload *commandv1.WorkloadRow) []*operatorv1.Pod

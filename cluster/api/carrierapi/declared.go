@@ -4,6 +4,7 @@ package carrierapi
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
@@ -18,6 +19,7 @@ import (
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/tunnel/carrier"
 )
 
 // maxSubstitutes bounds the authorization checks in the search for a substitute pod.
@@ -99,29 +101,40 @@ func (s *Service) substitutePod(ctx context.Context, sub grants.Subject, d desti
 	return d
 }
 
-// revealDeclared returns d.declared without the parts that sub may not read. It is nil unless sub
-// holds the verb env.
-func (s *Service) revealDeclared(ctx context.Context, sub grants.Subject, d destination) (out []*carrierv1.DeclaredContainer, err error) {
+// revealDeclared adds d.declared to resp, without the parts that sub may not read. It adds nothing
+// unless sub holds the verb env.
+func (s *Service) revealDeclared(ctx context.Context, sub grants.Subject, d destination, resp *carrierv1.WatchPodGrantsResponse) error {
 	w := d.workload
 	if err := s.cfg.Access.Check(ctx, sub, toRequest(w, string(grants.Env))); grants.IsDenied(err) {
-		return nil, nil
+		return nil
 	} else if err != nil {
-		return nil, err
+		return err
 	}
 	root := s.cfg.Core.Root()
-	config, _ := root.Config(settings.KeyExcludedEnvironment)
-	excluded, policy := settings.Excluded(config.GetValue()), root.PolicyFor(sub.Identity, w.GetNamespace(), w.GetName())
+	excluded, _ := root.Config(settings.KeyExcludedEnvironment)
+	env := &carrierv1.DeclaredEnvironment{
+		ExcludedVariables: settings.Excluded(excluded.GetValue()),
+		WithheldVariables: root.PolicyFor(sub.Identity, w.GetNamespace(), w.GetName()).GetWithheldEnvironment(),
+	}
+	if authority, ok := s.cfg.Catalog.(catalog.Authority); ok {
+		variables, complete := authority.ServiceVariables(d.target.Workload, d.declaredPod)
+		maps.DeleteFunc(variables, func(name, _ string) bool { return carrier.IsWithheld(name, env) })
+		env.ServiceVariables, env.ServicesOmitted = variables, !complete
+	}
+	resp.DeclaredEnvironment = env
 	for _, c := range d.declared {
 		c = proto.CloneOf(c)
 		c.Variables = slices.DeleteFunc(c.Variables, func(v *carrierv1.DeclaredVariable) bool {
-			return slices.Contains(excluded, v.GetName()) || fsm.Withheld(policy, v.GetName())
+			// An entry of envFrom has no value, and its name is a prefix. The client withholds its keys.
+			isEnvFrom := v.GetKey() == "" && v.GetConfigMap()+v.GetSecret() != ""
+			return !isEnvFrom && carrier.IsWithheld(v.GetName(), env)
 		})
-		out = append(out, c)
+		resp.Declared = append(resp.Declared, c)
 	}
 	s.cfg.Access.Audit(sub, audit.Event{
 		Action:  "workload.env",
 		Subject: w.GetNamespace() + "/" + w.GetName(),
 		Detail:  "from the specification",
 	})
-	return out, nil
+	return nil
 }

@@ -27,6 +27,8 @@ type destination struct {
 	target catalog.Target
 	// declared has the containers that have not been created in the only pod.
 	declared []*carrierv1.DeclaredContainer
+	// declaredPod is the pod that declared describes, or nil for the workload's template.
+	declaredPod *commandv1.Pod
 	// substitute is the workload of the only pod, if that is not the requested workload.
 	substitute string
 }
@@ -66,7 +68,7 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 		if complete := slices.DeleteFunc(slices.Clone(pods), incomplete); len(complete) > 0 {
 			pods = complete
 		} else {
-			pods, d.declared = pods[:1], fillFields(s.listDeclared(row, pods[0]), pods[0])
+			pods, d.declaredPod, d.declared = pods[:1], pods[0], fillFields(s.listDeclared(row, pods[0]), pods[0])
 		}
 	}
 	for _, pod := range pods {

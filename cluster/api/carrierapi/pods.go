@@ -230,11 +230,9 @@ func (s *Service) mintPodGrants(
 	resp := d.toResponse()
 	held := s.describeVerbs(ctx, sub, w, verbs, resp)
 	if len(d.declared) > 0 && slices.Contains(held, string(grants.Env)) {
-		declared, err := s.revealDeclared(ctx, sub, d)
-		if err != nil {
+		if err := s.revealDeclared(ctx, sub, d, resp); err != nil {
 			return nil, err
 		}
-		resp.Declared = declared
 	}
 	if d.substitute != "" {
 		w = &carrierv1.Workload{Namespace: w.GetNamespace(), Name: d.substitute}

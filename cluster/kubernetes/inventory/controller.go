@@ -5,14 +5,16 @@ package inventory
 import (
 	"encoding/json"
 	"slices"
+	"strconv"
 
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/utils/ptr"
 
-	"trivet/cluster/catalog"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -29,6 +31,7 @@ type rollout struct {
 func (o *object) setController(from runtime.Object) {
 	var template *corev1.PodTemplateSpec
 	var settled, failed bool
+	var completion *batchv1.CompletionMode
 	switch c := from.(type) {
 	case *appsv1.Deployment:
 		template, o.desired = &c.Spec.Template, ptr.Deref(c.Spec.Replicas, 1)
@@ -57,11 +60,12 @@ func (o *object) setController(from runtime.Object) {
 		o.placement = &placement{flatten(template.Spec.NodeSelector), template.Spec.Tolerations, template.Spec.Affinity}
 	case *batchv1.Job:
 		template, o.desired, settled = &c.Spec.Template, c.Status.Active, true
+		completion = c.Spec.CompletionMode
 		failed = slices.ContainsFunc(c.Status.Conditions, func(c batchv1.JobCondition) bool {
 			return c.Type == batchv1.JobFailed && c.Status == corev1.ConditionTrue
 		})
 	case *batchv1.CronJob:
-		template, settled = &c.Spec.JobTemplate.Spec.Template, true
+		template, completion, settled = &c.Spec.JobTemplate.Spec.Template, c.Spec.JobTemplate.Spec.CompletionMode, true
 	default:
 		// An Argo Rollout is a custom resource and has no Go type here.
 		r, err := decodeRollout(c)
@@ -73,12 +77,22 @@ func (o *object) setController(from runtime.Object) {
 	}
 	o.labels, o.state = flatten(template.Labels), stateOf(settled, failed)
 	o.defaultContainer = template.Annotations[defaultContainerAnnotation]
-	meta := template.ObjectMeta
-	meta.Namespace, meta.Name, meta.UID = o.namespace, o.name, ""
-	if o.kind == catalog.StatefulSet {
-		meta.Name += "-0" // applications parse their ordinal from the name
+	meta := &metav1.ObjectMeta{Namespace: o.namespace, Labels: template.Labels, Annotations: template.Annotations}
+	if set, ok := from.(*appsv1.StatefulSet); ok {
+		nameFirstPod(meta, set)
 	}
-	o.setContainers(&meta, &template.Spec, nil)
+	o.setContainers(meta, &template.Spec, nil)
+	if ptr.Deref(completion, "") == batchv1.IndexedCompletion {
+		o.declareCompletionIndex()
+	}
+}
+
+// nameFirstPod gives meta the name and the labels of the first pod of set. The pods of other
+// controllers have random names.
+func nameFirstPod(meta *metav1.ObjectMeta, set *appsv1.StatefulSet) {
+	ordinal := strconv.Itoa(int(ptr.Deref(set.Spec.Ordinals, appsv1.StatefulSetOrdinals{}).Start))
+	meta.Name = set.Name + "-" + ordinal
+	meta.Labels = labels.Merge(meta.Labels, labels.Set{appsv1.StatefulSetPodNameLabel: meta.Name, appsv1.PodIndexLabel: ordinal})
 }
 
 // decodeRollout returns as much of a Rollout as is valid.

@@ -23,28 +23,44 @@ import (
 func (v *Inventory) Declared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
+	if o := v.graph.findSpec(w, pod); o != nil {
+		return o.declared
+	}
+	return nil
+}
+
+// findSpec returns the object of pod or, if pod is nil, the one with the template of w. It may return nil.
+func (g *graph) findSpec(w *commandv1.WorkloadRow, pod *commandv1.Pod) *object {
 	key := id{kind: w.GetKind(), namespace: w.GetNamespace(), name: fsm.ObjectName(w)}
 	if pod != nil {
 		key = id{kind: catalog.Pod, namespace: w.GetNamespace(), name: pod.GetName()}
 	}
-	o := v.graph.objects[key]
-	if o == nil {
-		return nil
+	o := g.objects[key]
+	if o != nil && o.templateFrom != nil {
+		return cmp.Or(g.objects[*o.templateFrom], o)
 	}
-	if o.templateFrom != nil {
-		o = cmp.Or(v.graph.objects[*o.templateFrom], o)
-	}
-	return o.declared
+	return o
 }
 
 // setContainers converts the containers of a pod or template, and declares the containers that have not
 // been created.
 func (o *object) setContainers(meta *metav1.ObjectMeta, spec *corev1.PodSpec, created sets.Set[string]) {
-	o.containers = toContainers(spec)
-	d := declarer{meta, spec}
+	o.containers, o.serviceLinks = toContainers(spec), ptr.Deref(spec.EnableServiceLinks, corev1.DefaultEnableServiceLinks)
+	d := declarer{meta: meta, spec: spec, isTemplate: o.kind != catalog.Pod}
 	for _, c := range servingContainers(spec) {
 		if !created.Has(c.Name) {
 			o.declared = append(o.declared, d.declare(&c))
+		}
+	}
+}
+
+// declareCompletionIndex adds the variable that Kubernetes gives each pod of an indexed Job.
+func (o *object) declareCompletionIndex() {
+	const name = "JOB_COMPLETION_INDEX"
+	for _, c := range o.declared {
+		if !slices.ContainsFunc(c.GetVariables(), func(v *carrierv1.DeclaredVariable) bool { return v.GetName() == name }) {
+			source := &carrierv1.DeclaredVariable_Field{Field: "the index of a pod"}
+			c.Variables = append(c.Variables, &carrierv1.DeclaredVariable{Name: name, Source: source})
 		}
 	}
 }
@@ -54,6 +70,8 @@ func (o *object) setContainers(meta *metav1.ObjectMeta, spec *corev1.PodSpec, cr
 type declarer struct {
 	meta *metav1.ObjectMeta
 	spec *corev1.PodSpec
+	// isTemplate means that controllers and admission may still add labels, annotations and resources.
+	isTemplate bool
 }
 
 func (d declarer) declare(c *corev1.Container) *carrierv1.DeclaredContainer {
@@ -83,7 +101,7 @@ func (d declarer) declare(c *corev1.Container) *carrierv1.DeclaredContainer {
 		case from.FieldRef != nil:
 			d.setField(v, from.FieldRef.FieldPath)
 		case from.ResourceFieldRef != nil:
-			setResource(v, from.ResourceFieldRef, d.findResources(cmp.Or(from.ResourceFieldRef.ContainerName, c.Name)))
+			d.setResource(v, from.ResourceFieldRef, cmp.Or(from.ResourceFieldRef.ContainerName, c.Name))
 		default:
 			v.Source = &carrierv1.DeclaredVariable_Field{Field: "valueFrom"}
 		}
@@ -139,7 +157,7 @@ func (d declarer) describeDownwardFile(item corev1.DownwardAPIVolumeFile) *carri
 	if item.FieldRef != nil {
 		d.setField(file, item.FieldRef.FieldPath)
 	} else if item.ResourceFieldRef != nil {
-		setResource(file, item.ResourceFieldRef, d.findResources(item.ResourceFieldRef.ContainerName))
+		d.setResource(file, item.ResourceFieldRef, item.ResourceFieldRef.ContainerName)
 	}
 	return file
 }
@@ -193,6 +211,7 @@ func (d declarer) findResources(container string) corev1.ResourceRequirements {
 // setField sets v to a field of the downward API, if the metadata or the spec has it.
 func (d declarer) setField(v *carrierv1.DeclaredVariable, field string) {
 	var value string
+	var isSet bool
 	name, key, isMap := strings.Cut(strings.TrimSuffix(field, "']"), "['")
 	switch name {
 	case "metadata.name":
@@ -202,14 +221,15 @@ func (d declarer) setField(v *carrierv1.DeclaredVariable, field string) {
 	case "metadata.uid":
 		value = string(d.meta.UID)
 	case "metadata.labels":
-		value = d.meta.Labels[key]
+		value, isSet = d.meta.Labels[key]
 	case "metadata.annotations":
-		value = d.meta.Annotations[key]
+		value, isSet = d.meta.Annotations[key]
 	case "spec.serviceAccountName":
-		value = cmp.Or(d.spec.ServiceAccountName, "default")
+		value = cmp.Or(d.spec.ServiceAccountName, d.spec.DeprecatedServiceAccount, "default")
 	}
-	if value == "" && !isMap {
-		// The value is unknown without a pod. A missing label or annotation is simply empty.
+	// A label or an annotation that a pod lacks is empty.
+	mayBeEmpty := isSet || (isMap && !d.isTemplate)
+	if value == "" && !mayBeEmpty {
 		v.Source = &carrierv1.DeclaredVariable_Field{Field: field}
 		return
 	}
@@ -217,18 +237,27 @@ func (d declarer) setField(v *carrierv1.DeclaredVariable, field string) {
 	v.Source = &carrierv1.DeclaredVariable_Value{Value: strings.ReplaceAll(value, "$", "$$")}
 }
 
-// setResource sets v to a request or limit, rounded up as the kubelet does. A missing
-// limit is unknown, because it stands for the capacity of the node.
-func setResource(v *carrierv1.DeclaredVariable, ref *corev1.ResourceFieldSelector, resources corev1.ResourceRequirements) {
-	list, name, _ := strings.Cut(ref.Resource, ".")
-	amount, found := resources.Limits[corev1.ResourceName(name)]
-	if request, ok := resources.Requests[corev1.ResourceName(name)]; ok && list == "requests" {
-		amount = request
+// setResource sets v to a request or limit of a container, rounded up as the kubelet does.
+func (d declarer) setResource(v *carrierv1.DeclaredVariable, ref *corev1.ResourceFieldSelector, container string) {
+	resources := d.findResources(container)
+	list, text, _ := strings.Cut(ref.Resource, ".")
+	name := corev1.ResourceName(text)
+	amount, hasLimit := resources.Limits[name]
+	known := !amount.IsZero() // no limit stands for the capacity of the node
+	if list == "requests" {
+		request, hasRequest := resources.Requests[name]
+		if hasRequest {
+			amount = request
+		}
+		known = hasRequest || hasLimit || !d.isTemplate // a LimitRange may have a default
 	}
-	if !found && list == "limits" {
+	if !known {
 		v.Source = &carrierv1.DeclaredVariable_Field{Field: ref.Resource}
 		return
 	}
-	divisor := cmp.Or(ref.Divisor.MilliValue(), 1000)
-	v.Source = &carrierv1.DeclaredVariable_Value{Value: strconv.FormatInt((amount.MilliValue()+divisor-1)/divisor, 10)}
+	dividend, divisor := amount.Value(), cmp.Or(ref.Divisor.Value(), 1)
+	if name == corev1.ResourceCPU {
+		dividend, divisor = amount.MilliValue(), cmp.Or(ref.Divisor.MilliValue(), 1000)
+	}
+	v.Source = &carrierv1.DeclaredVariable_Value{Value: strconv.FormatInt((dividend+divisor-1)/divisor, 10)}
 }

@@ -12,6 +12,9 @@ import (
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
+// apiService is the Service of the API server.
+var apiService = id{kind: catalog.Service, namespace: "default", name: "kubernetes"}
+
 func (o *object) hasHostname() bool { return o != nil && o.subdomain != "" }
 
 // HostNamespaces implements [catalog.Catalog].
@@ -25,7 +28,7 @@ func (v *Inventory) HostNamespaces() []string {
 func (v *Inventory) AddAPIServer(list *catalog.HostList) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if service := v.graph.objects[id{kind: catalog.Service, namespace: "default", name: "kubernetes"}]; service != nil {
+	if service := v.graph.objects[apiService]; service != nil {
 		list.Add(service.toHost(), service.listPorts())
 	}
 }

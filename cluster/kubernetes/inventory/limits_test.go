@@ -10,7 +10,6 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	kruntime "k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/utils/ptr"
@@ -18,7 +17,6 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
 func (fx *fixture) store(kind string, obj kruntime.Object) {
@@ -162,11 +160,4 @@ func TestEveryNamesakeIsListed(t *testing.T) {
 		found = append(found, describe(row))
 	}
 	fx.expect("workloads", found, "[X web:x a Y web:y b]")
-}
-
-func TestResourceField(t *testing.T) {
-	v := new(carrierv1.DeclaredVariable)
-	setResource(v, &corev1.ResourceFieldSelector{Resource: "limits.memory", Divisor: resource.MustParse("1Mi")},
-		corev1.ResourceRequirements{Limits: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("1Ti")}})
-	expectProto(t, v, `value: "1048576"`)
 }

@@ -58,6 +58,8 @@ type object struct {
 	defaultContainer string
 	// declared has the containers of a template, or a pod's containers that have not been created.
 	declared []*carrierv1.DeclaredContainer
+	// serviceLinks is the field enableServiceLinks.
+	serviceLinks bool
 	// routed marks a scheduled pod that needs its agent although nobody uses its workload.
 	routed bool
 	// hostname and subdomain give a pod a name below the Service called subdomain.

@@ -2,7 +2,6 @@ package kubeaccess
 
 import (
 	"context"
-	"maps"
 	"strconv"
 
 	corev1 "k8s.io/api/core/v1"
@@ -32,25 +31,27 @@ func (c *Cluster) ListEvents(ctx context.Context, namespace string) ([]corev1.Ev
 }
 
 // ReadData implements [kubelogin.Dialer].
-func (d *Dialer) ReadData(ctx context.Context, kind kubelogin.DataKind, namespace, name string) (map[string]string, error) {
-	client, data := d.cluster.client.Load(), map[string]string{}
-	var raw map[string][]byte
-	var err error
+func (d *Dialer) ReadData(ctx context.Context, kind kubelogin.DataKind, namespace, name string) (data kubelogin.Data, err error) {
+	client := d.cluster.client.Load()
 	if kind == kubelogin.ConfigMap {
 		var configMap corev1.ConfigMap
 		err = client.Get(ctx, kubeapi.ConfigMaps, namespace, name, &configMap)
-		maps.Copy(data, configMap.Data)
-		raw = configMap.BinaryData
+		data = kubelogin.Data{Values: configMap.Data, Binary: toStrings(configMap.BinaryData)}
 	} else {
 		var secret corev1.Secret
 		err = client.Get(ctx, kubeapi.Secrets, namespace, name, &secret)
-		raw = secret.Data
+		data.Values = toStrings(secret.Data)
 	}
 	if apierrors.IsNotFound(err) {
-		return nil, kubelogin.ErrNotFound
-	}
-	for key, value := range raw {
-		data[key] = string(value)
+		return kubelogin.Data{}, kubelogin.ErrNotFound
 	}
 	return data, err
+}
+
+func toStrings(raw map[string][]byte) map[string]string {
+	values := make(map[string]string, len(raw))
+	for key, value := range raw {
+		values[key] = string(value)
+	}
+	return values
 }

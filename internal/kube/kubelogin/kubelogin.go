@@ -93,9 +93,15 @@ type Dialer interface {
 	ReplaceRevoked(ctx context.Context) bool
 	// ReadData returns the keys of an object, as the user may read them. The error is
 	// [ErrNotFound] if the object does not exist.
-	ReadData(ctx context.Context, kind DataKind, namespace, name string) (map[string]string, error)
+	ReadData(ctx context.Context, kind DataKind, namespace, name string) (Data, error)
 	// Close releases the dialer's resources, but not its connections.
 	Close()
+}
+
+// Data is the content of a ConfigMap or a Secret.
+type Data struct {
+	// Values has the field data, and Binary a ConfigMap's binaryData, which only volumes get.
+	Values, Binary map[string]string
 }
 
 // A DataKind is a kind of object that holds keys and values, as kubectl names it.

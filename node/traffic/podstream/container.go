@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"maps"
-	"path"
 	"slices"
 	"strings"
 
@@ -18,6 +17,7 @@ import (
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel/carrier"
 )
 
 // maxEnvironment is the most that Linux passes to a program, in bytes. The
@@ -66,7 +66,7 @@ func describeEnvironment(c workload.Container, admission *carrierv1.AdmitPodStre
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		pair := name + "=" + env[name]
 		switch size := len(pair) + binary.MaxVarintLen32; {
-		case isWithheld(name, admission):
+		case carrier.IsWithheld(name, admission):
 		// Container runtimes convert invalid bytes to U+FFFD.
 		case size > free, !c.IsBare() && strings.Contains(pair, "\uFFFD"):
 			omitted = append(omitted, name)
@@ -80,16 +80,6 @@ func describeEnvironment(c workload.Container, admission *carrierv1.AdmitPodStre
 			fmt.Sprintf("variables omitted for size or invalid UTF-8: %.400q", strings.Join(omitted, ", ")))
 	}
 	return info
-}
-
-func isWithheld(name string, admission *carrierv1.AdmitPodStreamResponse) bool {
-	if slices.Contains(admission.GetExcludedVariables(), name) {
-		return true
-	}
-	return slices.ContainsFunc(admission.GetWithheldVariables(), func(pattern string) bool {
-		ok, err := path.Match(pattern, strings.ReplaceAll(name, "/", "_")) // as on the servers
-		return ok || err != nil
-	})
 }
 
 func serveVolumes(ctx context.Context, r podRequest, req *carrierv1.PodContainer) error {

@@ -2295,9 +2295,11 @@ type WatchPodGrantsResponse struct {
 	// of GetRelayTickets.
 	Tickets *GetRelayTicketsResponse `protobuf:"bytes,10,opt,name=tickets,proto3" json:"tickets,omitempty"`
 	// With a substitute, the kubectl command that gives the workload a pod, if there is one.
-	StartCommand  string `protobuf:"bytes,11,opt,name=start_command,json=startCommand,proto3" json:"start_command,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StartCommand string `protobuf:"bytes,11,opt,name=start_command,json=startCommand,proto3" json:"start_command,omitempty"`
+	// What the containers in declared have in common.
+	DeclaredEnvironment *DeclaredEnvironment `protobuf:"bytes,12,opt,name=declared_environment,json=declaredEnvironment,proto3" json:"declared_environment,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *WatchPodGrantsResponse) Reset() {
@@ -2405,6 +2407,13 @@ func (x *WatchPodGrantsResponse) GetStartCommand() string {
 		return x.StartCommand
 	}
 	return ""
+}
+
+func (x *WatchPodGrantsResponse) GetDeclaredEnvironment() *DeclaredEnvironment {
+	if x != nil {
+		return x.DeclaredEnvironment
+	}
+	return nil
 }
 
 // WatchHostsRequest is the request of WatchHosts.
@@ -2673,6 +2682,80 @@ func (x *DeclaredContainer) GetVolumes() []*DeclaredVolume {
 	return nil
 }
 
+// DeclaredEnvironment has what the environments of a pod's containers depend on, besides
+// their specification.
+type DeclaredEnvironment struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The variables that the kubelet derives from Services. A container's own take precedence.
+	ServiceVariables map[string]string `protobuf:"bytes,1,rep,name=service_variables,json=serviceVariables,proto3" json:"service_variables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Set if some Services did not fit in service_variables.
+	ServicesOmitted bool `protobuf:"varint,2,opt,name=services_omitted,json=servicesOmitted,proto3" json:"services_omitted,omitempty"`
+	// The names that nobody may read. The server has left them out.
+	ExcludedVariables []string `protobuf:"bytes,3,rep,name=excluded_variables,json=excludedVariables,proto3" json:"excluded_variables,omitempty"`
+	// The same for the patterns of the caller's policy.
+	WithheldVariables []string `protobuf:"bytes,4,rep,name=withheld_variables,json=withheldVariables,proto3" json:"withheld_variables,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *DeclaredEnvironment) Reset() {
+	*x = DeclaredEnvironment{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeclaredEnvironment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeclaredEnvironment) ProtoMessage() {}
+
+func (x *DeclaredEnvironment) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeclaredEnvironment.ProtoReflect.Descriptor instead.
+func (*DeclaredEnvironment) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *DeclaredEnvironment) GetServiceVariables() map[string]string {
+	if x != nil {
+		return x.ServiceVariables
+	}
+	return nil
+}
+
+func (x *DeclaredEnvironment) GetServicesOmitted() bool {
+	if x != nil {
+		return x.ServicesOmitted
+	}
+	return false
+}
+
+func (x *DeclaredEnvironment) GetExcludedVariables() []string {
+	if x != nil {
+		return x.ExcludedVariables
+	}
+	return nil
+}
+
+func (x *DeclaredEnvironment) GetWithheldVariables() []string {
+	if x != nil {
+		return x.WithheldVariables
+	}
+	return nil
+}
+
 // DeclaredVolume is a volume mount as a pod's specification describes it.
 type DeclaredVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2689,7 +2772,7 @@ type DeclaredVolume struct {
 
 func (x *DeclaredVolume) Reset() {
 	*x = DeclaredVolume{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +2784,7 @@ func (x *DeclaredVolume) String() string {
 func (*DeclaredVolume) ProtoMessage() {}
 
 func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +2797,7 @@ func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVolume.ProtoReflect.Descriptor instead.
 func (*DeclaredVolume) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeclaredVolume) GetPath() string {
@@ -2762,7 +2845,7 @@ type DeclaredVariable struct {
 
 func (x *DeclaredVariable) Reset() {
 	*x = DeclaredVariable{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2857,7 @@ func (x *DeclaredVariable) String() string {
 func (*DeclaredVariable) ProtoMessage() {}
 
 func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2870,7 @@ func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVariable.ProtoReflect.Descriptor instead.
 func (*DeclaredVariable) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DeclaredVariable) GetName() string {
@@ -2903,7 +2986,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +2998,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3011,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Problem) GetCode() uint32 {
@@ -2982,7 +3065,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2994,7 +3077,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3007,7 +3090,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -3073,7 +3156,7 @@ type HoldAccessRequest struct {
 
 func (x *HoldAccessRequest) Reset() {
 	*x = HoldAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3168,7 @@ func (x *HoldAccessRequest) String() string {
 func (*HoldAccessRequest) ProtoMessage() {}
 
 func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3181,7 @@ func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessRequest.ProtoReflect.Descriptor instead.
 func (*HoldAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HoldAccessRequest) GetReleased() []uint64 {
@@ -3149,7 +3232,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3244,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3257,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{38}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Access) GetClient() string {
@@ -3265,7 +3348,7 @@ type View struct {
 
 func (x *View) Reset() {
 	*x = View{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3360,7 @@ func (x *View) String() string {
 func (*View) ProtoMessage() {}
 
 func (x *View) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3373,7 @@ func (x *View) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use View.ProtoReflect.Descriptor instead.
 func (*View) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{39}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *View) GetRules() []*ViewRule {
@@ -3315,7 +3398,7 @@ type ViewRule struct {
 
 func (x *ViewRule) Reset() {
 	*x = ViewRule{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3327,7 +3410,7 @@ func (x *ViewRule) String() string {
 func (*ViewRule) ProtoMessage() {}
 
 func (x *ViewRule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3340,7 +3423,7 @@ func (x *ViewRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRule.ProtoReflect.Descriptor instead.
 func (*ViewRule) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{40}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ViewRule) GetNamespaces() []string {
@@ -3382,7 +3465,7 @@ type HoldAccessResponse struct {
 
 func (x *HoldAccessResponse) Reset() {
 	*x = HoldAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3394,7 +3477,7 @@ func (x *HoldAccessResponse) String() string {
 func (*HoldAccessResponse) ProtoMessage() {}
 
 func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3407,7 +3490,7 @@ func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessResponse.ProtoReflect.Descriptor instead.
 func (*HoldAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{41}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HoldAccessResponse) GetDecisions() map[uint64]*AccessDecision {
@@ -3453,7 +3536,7 @@ type AccessDecision struct {
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3465,7 +3548,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3478,7 +3561,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{42}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AccessDecision) GetAllowed() bool {
@@ -3517,7 +3600,7 @@ type AdmitPodStreamRequest struct {
 
 func (x *AdmitPodStreamRequest) Reset() {
 	*x = AdmitPodStreamRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[43]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3612,7 @@ func (x *AdmitPodStreamRequest) String() string {
 func (*AdmitPodStreamRequest) ProtoMessage() {}
 
 func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[43]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3625,7 @@ func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{43}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AdmitPodStreamRequest) GetStream() *PodStream {
@@ -3591,7 +3674,7 @@ type AdmitPodStreamResponse struct {
 
 func (x *AdmitPodStreamResponse) Reset() {
 	*x = AdmitPodStreamResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[44]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3603,7 +3686,7 @@ func (x *AdmitPodStreamResponse) String() string {
 func (*AdmitPodStreamResponse) ProtoMessage() {}
 
 func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[44]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3616,7 +3699,7 @@ func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{44}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AdmitPodStreamResponse) GetDestination() *Workload {
@@ -3823,7 +3906,7 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x15WatchPodGrantsRequest\x127\n" +
 	"\bworkload\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x14\n" +
 	"\x05ports\x18\x02 \x03(\tR\x05ports\x12\x14\n" +
-	"\x05verbs\x18\x03 \x03(\tR\x05verbs\"\x94\x05\n" +
+	"\x05verbs\x18\x03 \x03(\tR\x05verbs\"\xef\x05\n" +
 	"\x16WatchPodGrantsResponse\x121\n" +
 	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\x124\n" +
 	"\aproblem\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblem\x12M\n" +
@@ -3836,7 +3919,8 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\falso_subnets\x18\t \x03(\tR\valsoSubnets\x12D\n" +
 	"\atickets\x18\n" +
 	" \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\x12#\n" +
-	"\rstart_command\x18\v \x01(\tR\fstartCommand\x1aU\n" +
+	"\rstart_command\x18\v \x01(\tR\fstartCommand\x12Y\n" +
+	"\x14declared_environment\x18\f \x01(\v2&.trivet.carrier.v1.DeclaredEnvironmentR\x13declaredEnvironment\x1aU\n" +
 	"\vDeniedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
 	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"1\n" +
@@ -3856,7 +3940,15 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x11DeclaredContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12A\n" +
 	"\tvariables\x18\x02 \x03(\v2#.trivet.carrier.v1.DeclaredVariableR\tvariables\x12;\n" +
-	"\avolumes\x18\x03 \x03(\v2!.trivet.carrier.v1.DeclaredVolumeR\avolumes\"z\n" +
+	"\avolumes\x18\x03 \x03(\v2!.trivet.carrier.v1.DeclaredVolumeR\avolumes\"\xce\x02\n" +
+	"\x13DeclaredEnvironment\x12i\n" +
+	"\x11service_variables\x18\x01 \x03(\v2<.trivet.carrier.v1.DeclaredEnvironment.ServiceVariablesEntryR\x10serviceVariables\x12)\n" +
+	"\x10services_omitted\x18\x02 \x01(\bR\x0fservicesOmitted\x12-\n" +
+	"\x12excluded_variables\x18\x03 \x03(\tR\x11excludedVariables\x12-\n" +
+	"\x12withheld_variables\x18\x04 \x03(\tR\x11withheldVariables\x1aC\n" +
+	"\x15ServiceVariablesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
 	"\x0eDeclaredVolume\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x19\n" +
 	"\bsub_path\x18\x02 \x01(\tR\asubPath\x129\n" +
@@ -3965,7 +4057,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(Caught_Ending)(0),              // 1: trivet.carrier.v1.Caught.Ending
@@ -4002,26 +4094,28 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*WatchHostsResponse)(nil),      // 32: trivet.carrier.v1.WatchHostsResponse
 	(*Host)(nil),                    // 33: trivet.carrier.v1.Host
 	(*DeclaredContainer)(nil),       // 34: trivet.carrier.v1.DeclaredContainer
-	(*DeclaredVolume)(nil),          // 35: trivet.carrier.v1.DeclaredVolume
-	(*DeclaredVariable)(nil),        // 36: trivet.carrier.v1.DeclaredVariable
-	(*Problem)(nil),                 // 37: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 38: trivet.carrier.v1.GrantedPod
-	(*HoldAccessRequest)(nil),       // 39: trivet.carrier.v1.HoldAccessRequest
-	(*Access)(nil),                  // 40: trivet.carrier.v1.Access
-	(*View)(nil),                    // 41: trivet.carrier.v1.View
-	(*ViewRule)(nil),                // 42: trivet.carrier.v1.ViewRule
-	(*HoldAccessResponse)(nil),      // 43: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 44: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 45: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 46: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 47: trivet.carrier.v1.PodRoundTrips.ByPortEntry
-	nil,                             // 48: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 49: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 50: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 51: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	nil,                             // 52: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
-	(*v1.VolumeMount)(nil),          // 53: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 54: trivet.node.v1.PodSpec
+	(*DeclaredEnvironment)(nil),     // 35: trivet.carrier.v1.DeclaredEnvironment
+	(*DeclaredVolume)(nil),          // 36: trivet.carrier.v1.DeclaredVolume
+	(*DeclaredVariable)(nil),        // 37: trivet.carrier.v1.DeclaredVariable
+	(*Problem)(nil),                 // 38: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 39: trivet.carrier.v1.GrantedPod
+	(*HoldAccessRequest)(nil),       // 40: trivet.carrier.v1.HoldAccessRequest
+	(*Access)(nil),                  // 41: trivet.carrier.v1.Access
+	(*View)(nil),                    // 42: trivet.carrier.v1.View
+	(*ViewRule)(nil),                // 43: trivet.carrier.v1.ViewRule
+	(*HoldAccessResponse)(nil),      // 44: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 45: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 46: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 47: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 48: trivet.carrier.v1.PodRoundTrips.ByPortEntry
+	nil,                             // 49: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 50: trivet.carrier.v1.DeclaredEnvironment.ServiceVariablesEntry
+	nil,                             // 51: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 52: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 53: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	nil,                             // 54: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
+	(*v1.VolumeMount)(nil),          // 55: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 56: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
@@ -4047,41 +4141,43 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	24, // 20: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
 	23, // 21: trivet.carrier.v1.PodStream.sidecar_ports:type_name -> trivet.carrier.v1.PodContainer
 	21, // 22: trivet.carrier.v1.PodStream.round_trips:type_name -> trivet.carrier.v1.PodRoundTrips
-	47, // 23: trivet.carrier.v1.PodRoundTrips.by_port:type_name -> trivet.carrier.v1.PodRoundTrips.ByPortEntry
+	48, // 23: trivet.carrier.v1.PodRoundTrips.by_port:type_name -> trivet.carrier.v1.PodRoundTrips.ByPortEntry
 	23, // 24: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	53, // 25: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	55, // 25: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
 	25, // 26: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
 	27, // 27: trivet.carrier.v1.ContainerInfo.sidecar_ports:type_name -> trivet.carrier.v1.SidecarPort
 	28, // 28: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	38, // 29: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	37, // 30: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	48, // 31: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	39, // 29: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	38, // 30: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	49, // 31: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
 	34, // 32: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
 	3,  // 33: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
-	33, // 34: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
-	36, // 35: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
-	35, // 36: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
-	36, // 37: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
-	49, // 38: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	50, // 39: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	28, // 40: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	42, // 41: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
-	51, // 42: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	52, // 43: trivet.carrier.v1.HoldAccessResponse.provisional:type_name -> trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
-	37, // 44: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	41, // 45: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
-	19, // 46: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	28, // 47: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	54, // 48: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	37, // 49: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	40, // 50: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	44, // 51: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	44, // 52: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	53, // [53:53] is the sub-list for method output_type
-	53, // [53:53] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	35, // 34: trivet.carrier.v1.WatchPodGrantsResponse.declared_environment:type_name -> trivet.carrier.v1.DeclaredEnvironment
+	33, // 35: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
+	37, // 36: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
+	36, // 37: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
+	50, // 38: trivet.carrier.v1.DeclaredEnvironment.service_variables:type_name -> trivet.carrier.v1.DeclaredEnvironment.ServiceVariablesEntry
+	37, // 39: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
+	51, // 40: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	52, // 41: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	28, // 42: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
+	43, // 43: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
+	53, // 44: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	54, // 45: trivet.carrier.v1.HoldAccessResponse.provisional:type_name -> trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
+	38, // 46: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	42, // 47: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	19, // 48: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	28, // 49: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	56, // 50: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	38, // 51: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	41, // 52: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	45, // 53: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	45, // 54: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	55, // [55:55] is the sub-list for method output_type
+	55, // [55:55] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -4108,7 +4204,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*PodStream_SidecarPorts)(nil),
 		(*PodStream_RoundTrips)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[34].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[35].OneofWrappers = []any{
 		(*DeclaredVariable_Value)(nil),
 		(*DeclaredVariable_ConfigMap)(nil),
 		(*DeclaredVariable_Secret)(nil),
@@ -4120,7 +4216,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   51,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
