@@ -19,6 +19,7 @@ import (
 	"trivet/internal/sys/fsutil"
 	"trivet/internal/sys/timerslack"
 	"trivet/node/supervisor"
+	"trivet/node/uninstall"
 	"trivet/node/workload/containerd"
 )
 
@@ -58,6 +59,11 @@ func Run(ctx context.Context, cfg *Config) error {
 		supervisor.RunIfUnowned(cfg.StateDir, func() { resumeContainers(cfg, logger) })
 	}
 	if cfg.ServiceAccount != nil {
+		defer func() {
+			if ctx.Err() != nil { // and not after a failure, which the kubelet answers with a restart
+				uninstall.Clean(cfg.Name, cfg.StateDir, logger)
+			}
+		}()
 		if err := cfg.enrollServiceAccount(ctx, logger); err != nil {
 			return err
 		}

@@ -162,7 +162,9 @@ use_rpm() {
   rpm --nodeps --verify trivet
   start_services
   upgrade_with rpm --force-debian --nodeps --reinstall "$rpm"
+  test -d /var/lib/trivet-node/state/rows
   rpm --force-debian -e trivet
+  not test -e /var/lib/trivet-node/state/rows
   not systemctl is-active trivet-server trivet-node
   rm -r /etc/trivet/{server,node}.yaml.rpmsave /var/lib/trivet-{server,node} /run/trivet
   rmdir /etc/trivet

@@ -64,6 +64,8 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "trivet.selector" "server" | nindent 14 }}
+    # No selector matches the API server, which a pod asks as it ends.
+    - ports: [{port: 443}, {port: 6443}]
     # OpenShift's DNS pods listen on 5353.
     - ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 5353, protocol: UDP}, {port: 5353}]
     {{- end }}

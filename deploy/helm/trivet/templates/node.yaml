@@ -1,6 +1,6 @@
 {{- include "trivet.survey" . }}
 {{- $priorityClass := printf "%s-node" (include "trivet.fullname" .) }}
-# The account has no permissions. Its tokens only prove a node's name to the servers.
+# The account's tokens prove a node's name to the servers.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -11,7 +11,28 @@ metadata:
   {{- with (.Values.node.serviceAccount).annotations }}
   annotations: {{ toJson . }}
   {{- end }}
-automountServiceAccountToken: false
+---
+# A pod that ends asks whether trivet is leaving its node, and if so deletes the stored rows.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: trivet-node
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+  - {apiGroups: [""], resources: [namespaces], resourceNames: [{{ quote .Release.Namespace }}], verbs: [get]}
+  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [trivet-node], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: trivet-node
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: trivet-node}
+subjects:
+  - {kind: ServiceAccount, name: trivet-node, namespace: {{ quote .Release.Namespace }}}
 {{- if not .Values.node.priorityClassName }}
 ---
 apiVersion: scheduling.k8s.io/v1
@@ -61,6 +82,7 @@ spec:
       {{- toYaml $metadata | nindent 6 }}
     spec:
       serviceAccountName: trivet-node
+      automountServiceAccountToken: true
       # Handing over and cleaning up take time too.
       terminationGracePeriodSeconds: {{ add .Values.node.drainSeconds 60 }}
       # The variables give the servers' cluster IPs while DNS is down.
