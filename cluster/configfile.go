@@ -207,7 +207,7 @@ func (f *ConfigFile) EnrollRequest() enroll.Request {
 type kubernetesConfig struct {
 	Namespace   string     `json:"namespace" doc:"Namespace of the server's pod. If set, the server issues its own credentials."`
 	PodIP       netip.Addr `json:"podAddress,omitzero" doc:"IP address of the server's pod."`
-	ClusterName string     `json:"clusterName" doc:"Cluster name to put in trivet's certificates. Used only for a new installation."`
+	ClusterName string     `json:"clusterName" doc:"Cluster name to put in trivet's certificates. It cannot change after the first installation."`
 	Ephemeral   bool       `json:"ephemeral,omitempty" doc:"Start an empty cluster if all servers have lost their data, instead of waiting for an administrator."`
 }
 

@@ -127,6 +127,33 @@ func TestChartValues(t *testing.T) {
 	}
 }
 
+func TestFixedValuesAreRefused(t *testing.T) {
+	t.Parallel()
+	setup(t)
+	checkValues(t, "upgrade", map[string]string{
+		"log.level=debug":         "",
+		"clusterName=kubernetes1": "clusterName must stay ",
+		"node.stateDir=/data":     "node.stateDir must stay /var/lib/trivet",
+		"server.replicas=1":       "server.replicas must stay 3",
+		"server.storage.size=3Gi": "server.storage cannot change",
+	})
+}
+
+// checkValues tries a helm command with each value, without applying it. refusals has the expected errors.
+func checkValues(t *testing.T, command string, refusals map[string]string) {
+	t.Helper()
+	for set, want := range refusals {
+		args := []string{"helm", command, kubetest.Namespace, cluster.Chart(), "-n", kubetest.Namespace, "--dry-run=server", "--set", set}
+		if command == "upgrade" {
+			args = append(args, "--reuse-values")
+		}
+		out, err := cluster.Command(t.Context(), kubetest.Laptop, args...).CombinedOutput()
+		if (err != nil) != (want != "") || !strings.Contains(string(out), want) {
+			t.Errorf("helm %s --set %s: %v, want %q in:\n%.500s", command, set, err, want, out)
+		}
+	}
+}
+
 // TestSmallInstallation also covers upgrades that fail, because it has an installation of its own.
 func TestSmallInstallation(t *testing.T) {
 	needs.Proof(t)

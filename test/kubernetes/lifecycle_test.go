@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -63,6 +65,7 @@ func TestLifecycle(t *testing.T) {
 	t.Run("rollout", l.rollWorkload)
 	t.Run("module", l.deployModule)
 	t.Run("logs", l.readLogs)
+	t.Run("rows", l.keepRows)
 	t.Run("uninstall", l.uninstall)
 	narrate(t, "\nDemo passed.")
 }
@@ -199,6 +202,40 @@ func (l *lifecycle) readLogs(t *testing.T) {
 	narrate(t, "\n$ trivet %s\n%s", strings.Join(args, " "), out)
 }
 
+// keepRows ends the node pods in each way. Only the node that is excluded loses its rows.
+func (l *lifecycle) keepRows(t *testing.T) {
+	const marker = "/var/lib/trivet/rows/marker"
+	for _, node := range kubetest.Nodes {
+		run(t, node, "touch", marker)
+	}
+	for _, how := range []string{"--wait", "--force"} {
+		installation.kubectl(t, "delete", "pod", "-l", nodeSelector, how)
+		installation.kubectl(t, "wait", "--for=create", "pod", "-l", nodeSelector, "--timeout", timeout.String())
+		installation.kubectl(t, "wait", "--for=condition=Ready", "pod", "-l", nodeSelector, "--timeout", timeout.String())
+	}
+	installation.kubectl(t, "rollout", "restart", "daemonset/trivet-node")
+	awaitTrivet(t)
+	run(t, kubetest.Node2, "test", "-e", marker)
+
+	kubectl(t, "label", "node", kubetest.Node2, "trivet.dev/exclude=true")
+	wait.For(t, timeout, "the excluded node has no data", func() error { return checkNoUserData(t, kubetest.Node2) })
+	kubectl(t, "label", "node", kubetest.Node2, "trivet.dev/exclude-")
+	wait.For(t, timeout, "both nodes serve again", func() error { return checkBody(t.Context(), l.url, "laptop") })
+	awaitTrivet(t)
+	run(t, kubetest.Node1, "test", "-e", marker)
+}
+
+// nodeOnlyFile matches the entries of a state directory that describe only the node and the servers.
+var nodeOnlyFile = regexp.MustCompile(
+	`^(credentials|addresses|known-\w+|sockets|\.probe|paused\.yaml|instances\.json|(?i:format|version)|.*(lock|\.pid|\.addr|\.log))$`)
+
+func checkNoUserData(t *testing.T, node string) error {
+	if left := slices.DeleteFunc(strings.Fields(run(t, node, "ls", "-A", "/var/lib/trivet")), nodeOnlyFile.MatchString); len(left) > 0 {
+		return fmt.Errorf("%s still has %v", node, left)
+	}
+	return nil
+}
+
 func (l *lifecycle) uninstall(t *testing.T) {
 	narrate(t, "\nUninstalling with an intercept, a replaced container and a module in place.\n$ helm uninstall trivet -n trivet")
 	replaced := l.shop.deploySample(t, "replaced", 1)
@@ -216,8 +253,17 @@ func (l *lifecycle) uninstall(t *testing.T) {
 	}
 	awaitTraceRemoved()
 	awaitCleanNodes(t)
+	for _, node := range kubetest.Nodes {
+		must(t, checkNoUserData(t, node))
+	}
+	// The CA and the claims remain, and bind a new installation.
+	checkValues(t, "install", map[string]string{
+		"node.stateDir=/data":     "",
+		"clusterName=other":       "clusterName must stay kubernetes,",
+		"server.storage.size=3Gi": "server.storage would have no effect",
+	})
 	l.shop.stayHealthy(t, 0)
-	narrate(t, "ok: both applications serve again, and all %d BPF objects are gone", len(objects))
+	narrate(t, "ok: both applications serve again, and the stored rows and all %d BPF objects are gone", len(objects))
 }
 
 // listBPFObjects returns the programs, maps and links that trivet holds on the nodes, as

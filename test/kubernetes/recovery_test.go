@@ -213,10 +213,14 @@ func testReinstall(t *testing.T) {
 	values := filepath.Join(admin.home, "values.yaml")
 	must(t, os.WriteFile(values, []byte(helmRelease(t, "get values", "-o", "yaml")), 0o600))
 	epoch := awaitHealthy(t, admin)
-	for i, deleted := range []string{"pods", "pods,secrets", "pods,pvc", "pods,pvc,secrets"} {
+	for _, deleted := range []string{"pods", "pods,secrets", "pods,pvc", "pods,pvc,secrets"} {
 		helmRelease(t, "uninstall")
 		installation.kubectl(t, "delete", deleted, "--all")
-		helmRelease(t, "install", cluster.Chart(), "--values", values, "--set", fmt.Sprint("clusterName=name-", i))
+		args := []string{cluster.Chart(), "--values", values}
+		if deleted == "pods,pvc,secrets" { // only a new CA takes a new name
+			args = append(args, "--set", "clusterName=other")
+		}
+		helmRelease(t, "install", args...)
 		previous := epoch
 		if epoch = awaitHealthy(t, admin); (epoch != previous) != strings.Contains(deleted, "pvc") {
 			t.Errorf("after deleting %s, the epoch went from %d to %d", deleted, previous, epoch)

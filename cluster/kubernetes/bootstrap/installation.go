@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
@@ -34,7 +36,7 @@ const (
 type Config struct {
 	Client    *kubeapi.Client
 	Namespace string
-	// Cluster is the cluster name of a new CA. An existing CA keeps its name.
+	// Cluster is the cluster name in the CA. Empty accepts the name of an existing CA.
 	Cluster string
 	// Servers lists the advertised host:port of every server.
 	Servers []string
@@ -66,12 +68,15 @@ func Open(ctx context.Context, cfg Config) (*Installation, error) {
 	}
 	in := &Installation{cfg: cfg, keys: k, emptyVolume: k == nil}
 	if !in.emptyVolume {
-		return in, nil
+		return in, in.checkName()
 	}
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for {
 		in.keys, err = in.fetchKeys(ctx)
 		if err == nil {
+			if err := in.checkName(); err != nil {
+				return nil, err
+			}
 			return in, in.keys.save(cfg.DataDir)
 		}
 		cfg.Logger.Warn("failed to obtain the CA; retrying", "err", err, "hint", errs.From(err).Hint)
@@ -79,6 +84,16 @@ func Open(ctx context.Context, cfg Config) (*Installation, error) {
 			return nil, err
 		}
 	}
+}
+
+// checkName refuses a cluster name that cannot take effect.
+func (in *Installation) checkName() error {
+	name := in.keys.root.Cluster()
+	if in.cfg.Cluster == "" || in.cfg.Cluster == name {
+		return nil
+	}
+	return errs.Errorf(codes.FailedPrecondition, "clusterName is %s, but the CA of this installation has the name %s", in.cfg.Cluster, name).
+		WithHint("set clusterName to %s; it cannot change after the first installation", name)
 }
 
 // Keyring returns the first seal key. Later keys are in the replicated state.

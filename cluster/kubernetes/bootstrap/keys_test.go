@@ -19,6 +19,23 @@ func TestNoRootUnderAnUnsetClock(t *testing.T) {
 	})
 }
 
+func TestClusterNameCannotChange(t *testing.T) {
+	dir := t.TempDir()
+	k, err := generateKeys("prod")
+	if err == nil {
+		err = k.save(dir)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(t.Context(), Config{DataDir: dir, Cluster: "prod"}); err != nil {
+		t.Errorf("Open with the same name: %v", err)
+	}
+	if _, err := Open(t.Context(), Config{DataDir: dir, Cluster: "other"}); !errtest.Is(err, "FAILED_PRECONDITION: clusterName is other") {
+		t.Errorf("Open with another name = %v, want a refusal", err)
+	}
+}
+
 func TestStartRenewsTheRoot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(time.Date(earliestYear, time.June, 1, 0, 0, 0, 0, time.UTC)))

@@ -10,8 +10,7 @@ image:
 # Secrets for a private registry, such as [{name: registry-credentials}].
 imagePullSecrets: []
 
-# The cluster name in trivet's certificates. Changing it after the first installation has no
-# effect.
+# The cluster name in trivet's certificates. It cannot change after the first installation.
 clusterName: kubernetes
 # Subnets outside the cluster that every user with the "connect" permission can reach, such as
 # [10.20.0.0/24] for a managed database. Do not include the nodes' addresses, because users
@@ -95,7 +94,7 @@ node:
   # The path of the containerd socket on the host. By default, each node pod uses the containerd
   # that started it.
   containerdSocket: ""
-  # The host directory for credentials, compiled modules and rows.
+  # The host directory for credentials, compiled modules and rows. It cannot change in an upgrade.
   stateDir: /var/lib/trivet
   # The maximum time, in seconds, that an old node pod keeps serving its open connections after
   # it is replaced. The pod exits when its last connection closes. "helm upgrade --wait" waits

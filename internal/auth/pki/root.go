@@ -94,6 +94,9 @@ func Renews(next, root *x509.Certificate) bool {
 // Certificate returns the root certificate. The caller must not modify it.
 func (r *Root) Certificate() *x509.Certificate { return r.cert }
 
+// Cluster returns the name of the cluster.
+func (r *Root) Cluster() string { return r.cluster }
+
 // ParseRoot parses the result of [Root.PEM]. It does not check expiry.
 func ParseRoot(certPEM, keyPEM []byte) (*Root, error) {
 	certs, err := parseCerts(certPEM, caRootCert)

@@ -176,10 +176,17 @@ Leaving the node out by name would also leave out its replacement.
 {{- $usable := ternary (append $defaults "") (list $storage.className) (empty $storage.className) }}
 {{- $bound := 0 }}
 {{- $stale := list }}
+{{- $other := "" }}
 {{- range until (int .Values.server.replicas) }}
   {{- with lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-traffic-manager-%d" .) }}
     {{- if .spec.volumeName }}
       {{- $bound = add1 $bound }}
+      {{- $size := dig "resources" "requests" "storage" $storage.size .spec }}
+      {{- $class := .spec.storageClassName | default "" }}
+      {{- $isSmaller := lt (include "trivet.quantity" $size | float64) (include "trivet.quantity" $storage.size | float64) }}
+      {{- if and $storage.enabled (or $isSmaller (ne $class ($storage.className | default $class))) }}
+        {{- $other = printf "the claim %s has %v of the class %q" .metadata.name $size $class }}
+      {{- end }}
     {{- else if and $storage.enabled (not (has (.spec.storageClassName | default "") $usable)) }}
       {{- $stale = append $stale (print "pvc/" .metadata.name) }}
     {{- end }}
@@ -216,10 +223,30 @@ Leaving the node out by name would also leave out its replacement.
   {{- if and $changed (or $bound $installed.status.readyReplicas) }}
     {{- fail "server.storage cannot change once the servers have data; see \"Small clusters\" in docs/guides/install.md" }}
   {{- end }}
+{{- else if $other }}
+  {{- fail (printf "server.storage would have no effect, because %s. Set those values, or see \"Small clusters\" in docs/guides/install.md" $other) }}
 {{- end }}
 {{- if or $changed $stale }}
   {{- /* The servers' pods hold on to the claims, and would get new ones of the old class. */}}
   {{- $objects := ternary $stale (prepend $stale "statefulset/traffic-manager") (empty $installed) }}
   {{- fail (printf "an earlier attempt has left servers or claims that wait for other storage, and have no data. Run this, and then repeat your command:\n  kubectl -n %s delete --cascade=foreground %s" $namespace (join " " $objects)) }}
+{{- end }}
+{{- end }}
+
+{{/* Fails if a value differs from what the installation is bound to. */}}
+{{- define "trivet.checkFixedValues" -}}
+{{- /* The cluster's name is the organization of the root CA, which outlives "helm uninstall". Helm cannot parse certificates. */}}
+{{- $pem := dig "data" "root.crt" "" (lookup "v1" "Secret" .Release.Namespace "trivet-ca") | b64dec }}
+{{- $der := regexReplaceAll `-----.*-----|\s` $pem "" | b64dec }}
+{{- $name := regexFind `(?s)\x55\x04\x0a..[-.a-z0-9]+\x31\x17` $der | trimSuffix "\x31\x17" }}
+{{- if and $name (ne (substr 5 -1 $name) .Values.clusterName) }}
+  {{- fail (printf "clusterName must stay %s, the name in the CA of the Secret trivet-ca" (substr 5 -1 $name)) }}
+{{- end }}
+
+{{- /* With another directory, a new node pod would run beside the old one without taking over, and the old rows would stay. */}}
+{{- range dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "DaemonSet" .Release.Namespace "trivet-node") }}
+  {{- if and (eq .name "state") (ne (clean .hostPath.path) (clean $.Values.node.stateDir)) }}
+    {{- fail (printf "node.stateDir must stay %s. To change it, uninstall trivet and install it again" .hostPath.path) }}
+  {{- end }}
 {{- end }}
 {{- end }}

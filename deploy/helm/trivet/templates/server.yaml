@@ -8,6 +8,7 @@
 {{- include "trivet.checkPodSecurity" . }}
 {{- include "trivet.checkRuntimes" . }}
 {{- include "trivet.checkStorage" . }}
+{{- include "trivet.checkFixedValues" . }}
 {{- end }}
 {{- $servers := dict "matchLabels" (include "trivet.selector" "server" | fromYaml) }}
 {{- $byNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $servers }}
