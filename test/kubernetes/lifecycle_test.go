@@ -227,7 +227,7 @@ func (l *lifecycle) keepRows(t *testing.T) {
 
 // nodeOnlyFile matches the entries of a state directory that describe only the node and the servers.
 var nodeOnlyFile = regexp.MustCompile(
-	`^(credentials|addresses|known-\w+|sockets|\.probe|paused\.yaml|instances\.json|(?i:format|version)|.*(lock|\.pid|\.addr|\.log))$`)
+	`^(credentials|addresses|known-\w+|sockets|\.probe|paused\.yaml|instances\.json|.*(lock|\.pid|\.addr|\.log))$`)
 
 func checkNoUserData(t *testing.T, node string) error {
 	if left := slices.DeleteFunc(strings.Fields(run(t, node, "ls", "-A", "/var/lib/trivet")), nodeOnlyFile.MatchString); len(left) > 0 {
