@@ -189,7 +189,8 @@ func TestPodSpec(t *testing.T) {
 	fx.put("Pod", "p", "", `spec: {nodeName: n1, volumes: [{name: host, hostPath: {path: /}}],
 		initContainers: [{name: init}, {name: traffic-agent, restartPolicy: Always, startupProbe: {grpc: {port: 9, service: s}}}],
 		containers: [{name: app, ports: [{name: tls, containerPort: 8443}], volumeMounts: [{name: host, mountPath: mnt/}],
-			startupProbe: {tcpSocket: {port: missing}}, readinessProbe: {exec: {command: [check, -p, SECRET, "http://u:SECRET@db/up?k=SECRET", "localhost:80/a"]}},
+			startupProbe: {tcpSocket: {port: missing}},
+			readinessProbe: {exec: {command: [check, -p, SECRET, "http://u:SECRET@db/up?k=SECRET", "localhost:80/a"]}},
 			livenessProbe: {httpGet: {scheme: HTTPS, port: tls, path: "live?k=SECRET",
 				httpHeaders: [{name: Authorization, value: SECRET}, {name: User-Agent, value: b}]}}}]}`)
 	pod, spec := fx.find("p").GetPods()[0], new(nodev1.PodSpec)

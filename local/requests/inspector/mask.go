@@ -60,13 +60,7 @@ func (m *masker) learn(value string) {
 	if hasRoom {
 		m.known[value] = true
 	}
-	quoted, _ := json.Marshal(value)
-	inJSON := string(quoted[1 : len(quoted)-1])
-	unescaped := string(http1.AppendUnescaped(nil, []byte(value)))
-	for _, echo := range []string{value, unescaped, url.QueryEscape(value), inJSON, strings.ReplaceAll(inJSON, "/", `\/`)} {
-		if len(echo) < minEcho || echo == placeholderPrefix {
-			continue
-		}
+	for _, echo := range listSpellings(value) {
 		if m.shared != nil {
 			m.shared.add(strings.Clone(echo)) // which must not keep a whole body in memory
 		}
@@ -77,6 +71,15 @@ func (m *masker) learn(value string) {
 	if unquoted := strings.Trim(value, `"`); unquoted != value { // as of a cookie
 		m.learn(unquoted)
 	}
+}
+
+// listSpellings returns the forms of a credential that are long enough to search for.
+func listSpellings(value string) []string {
+	quoted, _ := json.Marshal(value)
+	inJSON := string(quoted[1 : len(quoted)-1])
+	unescaped := string(http1.AppendUnescaped(nil, []byte(value)))
+	all := []string{value, unescaped, url.QueryEscape(value), inJSON, strings.ReplaceAll(inJSON, "/", `\/`)}
+	return slices.DeleteFunc(all, func(s string) bool { return len(s) < minEcho || s == placeholderPrefix })
 }
 
 func (m *masker) learnSpans(s string, spans []span) {

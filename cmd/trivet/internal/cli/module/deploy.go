@@ -1,23 +1,17 @@
 package module
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
-	"trivet/internal/module/modbundle"
 	"trivet/internal/output/render"
 	"trivet/modules"
 	modulev1 "trivet/proto/trivet/module/v1"
@@ -88,60 +82,6 @@ Requires the operator role.` + SourceHelp,
 	return loader.allowSudo(cmd)
 }
 
-// clearableLabels takes the empty text for an empty map, which differs from the nil of an absent flag.
-type clearableLabels struct {
-	pflag.Value
-	labels *map[string]string
-}
-
-func (v clearableLabels) Set(text string) error {
-	if text == "" {
-		*v.labels = map[string]string{}
-		return nil
-	}
-	return v.Value.Set(text)
-}
-
-// keepSettings gives loader and req the parameters and nodes that the built-in module of req has in the
-// cluster, apart from those that the user has set. A parameter may be what keeps secrets out of the rows.
-func keepSettings(ctx context.Context, a *cli.App, api modulesAPI, loader *Loader, req *modulev1.DeployRequest) error {
-	res, err := api.Get(ctx, &modulev1.GetRequest{Name: req.GetName()})
-	digest := res.GetModule().GetDigest()
-	if errs.Code(err) == codes.NotFound || (err == nil && digest == "") {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	raw, _, err := modbundle.Receive(ctx, api, &modulev1.PullRequest{Digest: digest})
-	if err != nil {
-		return fmt.Errorf("read the parameters of %s: %w", req.GetName(), err)
-	}
-	stored, err := modbundle.Open(raw)
-	builtin, builtinErr := modules.Bundle(req.GetName())
-	if err := cmp.Or(err, builtinErr); err != nil {
-		return err
-	}
-	var kept []string
-	for _, name := range slices.Sorted(maps.Keys(stored.Manifest.Params)) {
-		value := stored.Manifest.Params[name]
-		isSet := slices.ContainsFunc(loader.params, func(pair string) bool { return strings.HasPrefix(pair, name+"=") })
-		if !isSet && value != builtin.Manifest.Params[name] {
-			pair := name + "=" + string(value)
-			loader.params, kept = append(loader.params, pair), append(kept, "--param "+errs.ShellQuote(pair))
-		}
-	}
-	if req.Selector == nil {
-		req.Selector = res.GetModule().GetSelector()
-		for _, key := range slices.Sorted(maps.Keys(req.GetSelector())) {
-			kept = append(kept, "--on "+errs.ShellQuote(key+"="+req.GetSelector()[key]))
-		}
-	}
-	if kept != nil {
-		a.Printer().Notef("%s keeps %s", req.GetName(), strings.Join(kept, " "))
-	}
-	return nil
-}
-
 // deploy uploads the module that req names, unless the cluster has it, and sends req.
 func deploy(
 	ctx context.Context, a *cli.App, api modulesAPI, loader *Loader, req *modulev1.DeployRequest,
@@ -154,28 +94,38 @@ func deploy(
 	stopped := !stored.GetDeployed() && stored.GetDigest() != ""
 	// With nothing to continue, the name of a built-in module means the version in this program.
 	builtin := slices.Contains(modules.Names(), req.GetName())
-	if stored == nil || (builtin && !rollingOut && !failing && !stopped) {
-		if builtin {
-			if err := keepSettings(ctx, a, api, loader, req); err != nil {
-				return nil, nil, err
-			}
-		}
-		b, digest, err := push(ctx, api, loader, req.GetName())
-		if err != nil {
-			return nil, nil, err
-		}
-		req.Name, req.Digest = b.Manifest.Name, digest.String()
-		if req.GetStrategy().GetBakeTime() == nil && !builtin {
-			setDefaultBake(ctx, api, req)
-		}
-	} else if req.Selector != nil && len(req.GetSelector()) == 0 {
+	switch {
+	case stored == nil || (builtin && !rollingOut && !failing && !stopped):
+		err = upload(ctx, a, api, loader, req, builtin)
+	case req.Selector != nil && len(req.GetSelector()) == 0:
 		req.Digest = stored.GetDigest() // without one, the server keeps the nodes
+	}
+	if err != nil {
+		return nil, nil, err
 	}
 	res, err := api.Deploy(ctx, req)
 	if startedNone := !rollingOut && res.GetModule().GetRollout().GetId() == stored.GetRollout().GetId(); startedNone {
 		return res.GetModule(), (*waiter).waitForRetry, err
 	}
 	return res.GetModule(), (*waiter).waitForRollout, err
+}
+
+// upload pushes the module that req names, and makes req deploy that version.
+func upload(ctx context.Context, a *cli.App, api modulesAPI, loader *Loader, req *modulev1.DeployRequest, builtin bool) error {
+	if builtin {
+		if err := keepSettings(ctx, a, api, loader, req); err != nil {
+			return err
+		}
+	}
+	b, digest, err := push(ctx, api, loader, req.GetName())
+	if err != nil {
+		return err
+	}
+	req.Name, req.Digest = b.Manifest.Name, digest.String()
+	if req.GetStrategy().GetBakeTime() == nil && !builtin {
+		setDefaultBake(ctx, api, req)
+	}
+	return nil
 }
 
 // findStored returns the module in the cluster that name means, or nil.
