@@ -51,10 +51,11 @@ const (
 )
 
 // Clean deletes users' data from stateDir if trivet has been uninstalled or the node has been
-// excluded. The node must have stopped. Clean does nothing outside a pod.
-func Clean(node, stateDir string, logger *slog.Logger) {
+// excluded. The node must have stopped. Clean does nothing outside a pod, or unless ctx is done:
+// a node that has failed is started again.
+func Clean(ctx context.Context, node, stateDir string, logger *slog.Logger) {
 	namespace, err := os.ReadFile(namespaceFile)
-	if err != nil {
+	if err != nil || ctx.Err() == nil {
 		return
 	}
 	client, err := kubeapi.InCluster()

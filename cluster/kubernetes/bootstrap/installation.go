@@ -92,7 +92,7 @@ func (in *Installation) checkName() error {
 	if in.cfg.Cluster == "" || in.cfg.Cluster == name {
 		return nil
 	}
-	return errs.Errorf(codes.FailedPrecondition, "clusterName is %s, but the CA of this installation has the name %s", in.cfg.Cluster, name).
+	return errs.Errorf(codes.FailedPrecondition, "clusterName is %s, but the installation's CA has the name %s", in.cfg.Cluster, name).
 		WithHint("set clusterName to %s; it cannot change after the first installation", name)
 }
 
