@@ -133,7 +133,7 @@ func Check(key string, value []byte) (err error) {
 	case key == KeyChartPodEgress:
 		err = errs.Errorf(codes.InvalidArgument, "%s follows the chart's value podEgress", key).
 			WithHint("change that value, or set %s", KeyPodEgress)
-	case key == KeyExcludedEnvironment && strings.ContainsAny(string(value), `*?[$="'`):
+	case key == KeyExcludedEnvironment && strings.ContainsAny(string(value), `*?[$="';|^{`):
 		err = errs.Errorf(codes.InvalidArgument, "%s takes only the names of variables", key).
 			WithHint("for a pattern, use `trivet admin policy set` with --withhold-env")
 	case key == KeyAccessLease:

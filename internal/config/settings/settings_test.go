@@ -45,4 +45,9 @@ func TestExcluded(t *testing.T) {
 	if got := Excluded([]byte("A\n  B \r\n\n\nC, D")); !slices.Equal(got, []string{"A", "B", "C", "D"}) {
 		t.Errorf("got %q", got)
 	}
+	for _, text := range []string{"DB_*", "A;B", "A|B", "^DB_", "{A,B}"} {
+		if Check(KeyExcludedEnvironment, []byte(text)) == nil {
+			t.Errorf("%s is accepted, and would exclude nothing", text)
+		}
+	}
 }

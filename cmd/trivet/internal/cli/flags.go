@@ -21,6 +21,10 @@ var narrowingFlags = strings.Fields(
 	"expect filter function identities name namespace namespaces node program response-text role status subnets " +
 		"to-version withhold-env workload workloads")
 
+// placeFlags say where something goes, or which key checks it. An empty value would silently mean the
+// default place, or none.
+var placeFlags = strings.Fields("baseline context dir key-file kube-context save save-events site to")
+
 // listSeparator matches a comma and the spaces that people type around it.
 var listSeparator = regexp.MustCompile(`\s*,\s*`)
 
@@ -52,7 +56,7 @@ type ruledList struct {
 
 func (v ruledValue) Set(text string) error {
 	isNarrowing := slices.Contains(narrowingFlags, v.flag.Name)
-	if isNarrowing && strings.TrimSpace(text) == "" {
+	if (isNarrowing || slices.Contains(placeFlags, v.flag.Name)) && strings.TrimSpace(text) == "" {
 		return errors.New("the value is empty")
 	}
 	switch v.Type() {

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -122,11 +123,19 @@ To remove the limits, pass only --namespaces '*'.`,
 	return cmd
 }
 
+// notOneUser matches a pattern, a list or stray spaces. A Kubernetes user may have any name, so denying
+// these would succeed and lock nobody out.
+var notOneUser = regexp.MustCompile(`\*|,\s*k8s:|k8s:\s|\s$`)
+
 // setIdentity sends req for the identity in the command's argument, and prints outcome.
 func setIdentity(a *cli.App, q cli.Request, req *operatorv1.SetIdentityRequest, outcome string) (err error) {
 	req.Uri, err = identityURI(q.Ctx, a, q.Args[0])
 	if err != nil {
 		return err
+	}
+	if req.GetDenied() && notOneUser.MatchString(req.GetUri()) {
+		return render.Usagef("%q is not one identity", q.Args[0]).
+			WithHint("deny each by its exact name; for a pattern, use 'trivet admin policy set' with --identities")
 	}
 	if _, err := q.API.SetIdentity(q.Ctx, req); err != nil {
 		return err

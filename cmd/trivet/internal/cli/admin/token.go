@@ -84,6 +84,9 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 			if req.GetRole() == "" {
 				return render.Usagef("--role is required").WithHint("use one of: %s", strings.Join(roleNames(), ", "))
 			}
+			if ttl == 0 || req.GetUses() == 0 { // the server would take its default
+				return render.Usagef("--ttl and --uses must be more than 0").WithHint("every token has both limits")
+			}
 			req.Ttl = int64(ttl)
 			resp, err := q.API.CreateToken(q.Ctx, req)
 			if err != nil {

@@ -195,7 +195,10 @@ func (o *replayOptions) run(ctx context.Context, a *cli.App, cmd *cobra.Command,
 		return err
 	}
 	requests, err := o.load(a, h, id, header)
-	switch {
+	if err != nil {
+		return err
+	}
+	switch err := o.checkNarrowing(a, requests); {
 	case err != nil:
 		return err
 	case o.curl:
@@ -210,6 +213,24 @@ func (o *replayOptions) run(ctx context.Context, a *cli.App, cmd *cobra.Command,
 		return err
 	}
 	return o.send(ctx, a, h, requests)
+}
+
+// checkNarrowing refuses a --site or a -n that the requests would ignore.
+func (o *replayOptions) checkNarrowing(a *cli.App, requests []*inspector.Request) error {
+	if o.rules.Host != "" && !slices.ContainsFunc(requests, func(r *inspector.Request) bool { return r.Host != "" }) {
+		return render.Usagef("--site applies only to a browser's file").WithHint("select a caught request by its ID, or as FILE#2")
+	}
+	namespace := a.Flags.Namespace
+	if namespace == "" || namespace == a.Getenv(cli.FlagVariable("namespace")) { // the variable is only a default
+		return nil
+	}
+	for _, r := range requests {
+		if r.Namespace != "" && r.Namespace != namespace {
+			return render.Usagef("%s was caught in namespace %s, not %s", r.ID, r.Namespace, namespace).
+				WithHint("leave out -n; to send it to another program, add --to PORT")
+		}
+	}
+	return nil
 }
 
 // loadReads fills in o.rules.Reads from the flag, or else from the project file if that can make a difference.

@@ -309,6 +309,8 @@ func TestPassIsTrue(t *testing.T) {
 	}
 	m.want(0, p.replay(failedWrite)+" --expect 2xx --writes", "Passed")
 	m.want(0, p.replay(failedWrite+"#2")+" --expect 2xx", "POST /a", "Passed: 1 request")
+	m.want(2, p.replay(failedWrite)+" --site b.test", "only to a browser's file")
+	m.want(2, p.replay(failedWrite)+" -n elsewhere", "not elsewhere")
 	m.want(3, p.replay(failedWrite+"#3"), "has only 2 requests")
 	m.want(5, p.replay(file(`{"request":{"method":"POST","url":"http://a.test/","postData":{"params":[{"name":"pin","value":"*masked-1*"}]}}}`)),
 		"*masked-1* in the body")
