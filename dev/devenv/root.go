@@ -221,7 +221,8 @@ func (s *rootServer) start(ctx context.Context, req rootRequest) (err error) {
 	if err := e.saveCredentials(req); err != nil {
 		return err
 	}
-	if s.moduleKey, err = e.openModuleKey(); err != nil {
+	s.moduleKey, err = e.openModuleKey()
+	if err != nil {
 		return fmt.Errorf("create the key for modules: %w", err)
 	}
 	err = e.startNodeAndWorkloads(ctx, req.Options)
