@@ -78,6 +78,9 @@ func findInField(f capture.Field) []span {
 		strings.HasSuffix(strings.ToLower(f.Name), "-key"),
 		strings.HasPrefix(f.Value, "Bearer ") && !f.Is("www-authenticate"):
 		return []span{{start: len(schemePattern.FindString(f.Value)), end: len(f.Value)}}
+	case f.Is("sec-websocket-protocol") && strings.ContainsAny(f.Value, ",.") && isSecretName(f.Value):
+		// Browsers cannot set other headers for a WebSocket, so they send "bearer, TOKEN".
+		return []span{{end: len(f.Value)}}
 	case f.Is("referer", "location"):
 		return findInURL(f.Value)
 	}

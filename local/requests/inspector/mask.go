@@ -73,12 +73,18 @@ func (m *masker) learn(value string) {
 	}
 }
 
+var percentEscape = regexp.MustCompile(`%..`)
+
 // listSpellings returns the forms of a credential that are long enough to search for.
 func listSpellings(value string) []string {
 	quoted, _ := json.Marshal(value)
 	inJSON := string(quoted[1 : len(quoted)-1])
 	unescaped := string(http1.AppendUnescaped(nil, []byte(value)))
-	all := []string{value, unescaped, url.QueryEscape(value), inJSON, strings.ReplaceAll(inJSON, "/", `\/`)}
+	inQuery := url.QueryEscape(value)
+	all := []string{
+		value, unescaped, inQuery, percentEscape.ReplaceAllStringFunc(inQuery, strings.ToLower), strings.ReplaceAll(inQuery, "+", "%20"),
+		inJSON, strings.ReplaceAll(inJSON, "/", `\/`),
+	}
 	return slices.DeleteFunc(all, func(s string) bool { return len(s) < minEcho || s == placeholderPrefix })
 }
 

@@ -197,6 +197,9 @@ func TestRecognizedCredentialsAreMaskedEverywhere(t *testing.T) {
 		"from the body":         with(post("application/json", `{"a":"`+secret+`","token":"`+secret+`"}`), "X-User: "+secret+"\n", ""),
 		"from the response":     get("/?q="+secret, `{"token":"`+secret+`"}`),
 		"basic":                 with(get("/", "wrong: "+secret), "Authorization: Basic YW5uOmhYN2txMlpwOXc=\n", ""),
+		"WebSocket":             with(get("/", ""), "Sec-WebSocket-Protocol: bearer, "+secret+"\n", ""),
+		"lower-case escape":     with(get("/?a="+secret+"%2f", ""), "X-Api-Key: "+secret+"/\n", ""),
+		"escaped space":         with(get("/?a="+secret+"%20b", ""), "X-Api-Key: "+secret+" b\n", ""),
 		"short cookie":          with(get("/", ""), "X-User: "+secret[:6]+"\nCookie: a="+secret[:6]+"\n", ""),
 	} {
 		m, p := newMachine(t), startProgram(t, respond(""))
