@@ -50,6 +50,7 @@ func (l *Local) applyEnv(workload map[string]string) error {
 	}
 	classified := l.classifyEnv(workload, own)
 	l.reportOmitted(classified)
+	l.warnUnknownNames(workload)
 	env := classified.passed
 	var fixed []string
 	for _, name := range slices.Sorted(maps.Keys(own)) {
@@ -119,6 +120,15 @@ func (l *Local) reportOmitted(env classifiedEnv) {
 		l.notice = fmt.Sprintf("tools run in development mode; for the pod's production mode, add --env %s", strings.Join(env.modes, ","))
 	}
 	l.warnEnv(env.withheld, "withheld", "they can affect local programs; if you trust the workload, "+suggestFlags(env.withheld))
+}
+
+// warnUnknownNames reports the names in --env that can have no effect. A pattern may well match nothing.
+func (l *Local) warnUnknownNames(workload map[string]string) {
+	unknown := slices.DeleteFunc(slices.Concat(l.opts.allow, l.opts.exclude), func(name string) bool {
+		_, exists := workload[name]
+		return exists || len(workload) == 0 || strings.ContainsAny(name, `*?[\`)
+	})
+	l.warnEnv(unknown, "that --env names do not exist", "check their spelling")
 }
 
 // splitEnv makes overrides of fixed and of the workload's variables that --env names.

@@ -175,6 +175,12 @@ func TestDenialsAreWarnings(t *testing.T) {
 	p.wantWarnings(t, "environment is not available: denied", "volumes are not available: denied")
 }
 
+func TestMisspelledNamesAreReported(t *testing.T) {
+	p := &fakePod{env: map[string]string{"SECRET": "s", "MODE": "m"}}
+	p.start(t, "--env", "SECRT-,MDE,MODE,AWS_*-")
+	p.wantWarnings(t, "do not exist: MDE, SECRT")
+}
+
 func TestVolumesAreChosenRefreshedAndRevoked(t *testing.T) {
 	t.Parallel()
 	remote, mount := resolveLinks(t.TempDir()), t.TempDir()
@@ -184,8 +190,8 @@ func TestVolumesAreChosenRefreshedAndRevoked(t *testing.T) {
 		p.volumes = append(p.volumes, client.Volume{Path: remote + name, HostPath: name == "/a/host"})
 	}
 	p.volumes = append(p.volumes, client.Volume{Path: "/a/../.."})
-	l := p.start(t, "--mount", mount, "--volume", remote+"/a,"+remote+"/a/nested,/typo", "--volume", remote+"/skipped-")
-	p.wantWarnings(t, "/host: it is a hostPath", "/shadow: it would hide", "invalid path", "no volume at /typo")
+	l := p.start(t, "--mount", mount, "--volume", remote+"/a,"+remote+"/a/nested,/typo", "--volume", remote+"/skipped-,/nope-")
+	p.wantWarnings(t, "/host: it is a hostPath", "/shadow: it would hide", "invalid path", "no volume at /typo", "/nope- excludes nothing")
 	copied := mount + remote
 	if want := []Bind{{copied + "/a", remote + "/a"}}; !slices.Equal(l.Binds(), want) || !slices.Contains(l.Environment().Environ(), "TRIVET_ROOT="+mount) {
 		t.Errorf("Binds() = %v, want %v and TRIVET_ROOT", l.Binds(), want)

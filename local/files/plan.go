@@ -98,6 +98,12 @@ func (c *copier) warnMissing(listed []client.Volume) {
 			c.cfg.Warn(warningf(reasonVolume, "the container has no volume at %s", name))
 		}
 	}
+	for _, dir := range c.opts.skipVolumes {
+		overlaps := func(v client.Volume) bool { return isWithin(v.Path, dir) || isWithin(dir, v.Path) }
+		if len(listed) > 0 && !slices.ContainsFunc(listed, overlaps) {
+			c.cfg.Warn(warningf(reasonVolume, "--volume %s- excludes nothing, because no volume is there", dir))
+		}
+	}
 }
 
 // chooseVolume reports whether to copy v, and where to bind it.
