@@ -23,7 +23,8 @@ import (
 const DefaultScanRows = 10_000_000
 
 const (
-	maxSQLBytes = 256 << 10
+	// MaxSQLBytes limits the text of a statement.
+	MaxSQLBytes = 256 << 10
 	// interruptGrace is how long Run waits for SQLite to notice a cancellation.
 	interruptGrace = time.Second
 )
@@ -73,8 +74,8 @@ type Result struct {
 // ends during such a call, Run returns, and a goroutine remains until the call ends.
 func Run(ctx context.Context, r *rows.Reader, req Request) (*Result, error) {
 	// These mistakes need no node to be found.
-	if len(req.SQL) > maxSQLBytes || strings.ContainsRune(req.SQL, 0) {
-		return nil, sqlvalue.Invalid("the statement exceeds %d KiB or contains a NUL byte", maxSQLBytes>>10)
+	if len(req.SQL) > MaxSQLBytes || strings.ContainsRune(req.SQL, 0) {
+		return nil, sqlvalue.Invalid("the statement exceeds %d KiB or contains a NUL byte", MaxSQLBytes>>10)
 	}
 	if _, err := sqlsyntax.Parse(req.SQL); err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package kubeaccess
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"net/http"
 	"os"
@@ -23,9 +24,12 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/kube/kubeapi"
 	"trivet/internal/kube/kubelogin"
+	"trivet/internal/sys/fsutil"
 )
 
 const (
+	// maxKubeconfigBytes has room for thousands of clusters with their certificates.
+	maxKubeconfigBytes = 64 << 20
 	// pluginRetryDelay keeps reconnects from running a failing plug-in continuously.
 	pluginRetryDelay = 10 * time.Second
 	podNamespaceFile = "/var/run/secrets/kubernetes.io/serviceaccount/namespace"
@@ -74,6 +78,11 @@ func (c *Cluster) readConfig() (*rest.Config, error) {
 	rules := &clientcmd.ClientConfigLoadingRules{ExplicitPath: c.opts.Kubeconfig, Precedence: filepath.SplitList(getenv("KUBECONFIG"))}
 	if home := homeDir(getenv); len(rules.Precedence) == 0 && home != "" {
 		rules.Precedence = []string{filepath.Join(home, ".kube", "config")}
+	}
+	for _, path := range rules.GetLoadingPrecedence() {
+		if info, err := os.Stat(path); err == nil && info.Size() > maxKubeconfigBytes {
+			return nil, badKubeconfig(fmt.Errorf("%s: %w", path, &fsutil.TooLargeError{LimitBytes: maxKubeconfigBytes}))
+		}
 	}
 	file, err := rules.Load()
 	if err != nil {

@@ -11,7 +11,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/rows/rowprint"
-	"trivet/internal/sys/fsutil"
 )
 
 // NewSQLCommand returns the "trivet sql" command.
@@ -37,7 +36,7 @@ The query fails if a node cannot be read. It waits for slow nodes until
   trivet sql 'SELECT table_name, column_name, data_type FROM information_schema.columns'`,
 		Args: cli.OneArg("a SELECT statement"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			text, err := a.ReadValue("query", args[0], fsutil.MaxTextBytes)
+			text, err := a.ReadValue("query", args[0], query.MaxSQLBytes)
 			if err != nil {
 				return err
 			}
