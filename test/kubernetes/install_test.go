@@ -300,7 +300,7 @@ func TestDebugFromDaemonSet(t *testing.T) {
 		t.Errorf("removed image %q, want %s", out, image)
 	}
 
-	r := admin.trivet(t, "debug", "kubeconfig", "--node", kubetest.Node1, "--user", "alice")
+	r := admin.trivet(t, "debug", "kubeconfig", "--node", kubetest.Node1, "--user", "alice", "--file", "alice.conf")
 	if r.Code == 0 || !strings.Contains(r.Err, "client CA") || !strings.Contains(r.Err, "debug.kubeconfig.caSecret") {
 		t.Errorf("debug kubeconfig: exit %d, %q; want the cause and the chart value", r.Code, r.Err)
 	}
