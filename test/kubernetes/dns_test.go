@@ -89,3 +89,31 @@ func (u *user) awaitDoctor(t *testing.T, warnsOfDNS bool) {
 		return nil
 	})
 }
+
+func TestOwnLookupsSucceed(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	admin := newAdmin(t)
+	admin.mustTrivet(t, "module", "deploy", "dns-snoop")
+	defer admin.mustTrivet(t, "module", "delete", "dns-snoop", "--force")
+	// The control leaves a server's name to the search list.
+	ns.apply(t, deployment("control", 1,
+		`containers: [{name: app, image: $IMAGE, command: [sh, -c, "while sleep 1; do sample -get http://traffic-manager-0.trivet.svc:7400; done"]}]`))
+	count := func(namespace, condition string) (n int) {
+		out := admin.mustTrivet(t, "sql", fmt.Sprintf("SELECT count(*) AS n FROM dns_snoop WHERE namespace = '%s' AND %s", namespace, condition))
+		_, err := fmt.Sscan(strings.Fields(out)[1], &n)
+		must(t, err)
+		return n
+	}
+	const good, failed = "rcode = 'NOERROR'", "rcode <> 'NOERROR'"
+	wait.For(t, timeout, "the servers have looked each other up, and the control has failed", func() error {
+		if own, control := count(kubetest.Namespace, good), count(ns.name, failed); own < 24 || control == 0 {
+			return fmt.Errorf("%d answers, and %d failures of the control", own, control)
+		}
+		return nil
+	})
+	t.Logf("the control had %d good and %d failed lookups", count(ns.name, good), count(ns.name, failed))
+	if n := count(kubetest.Namespace, failed); n > 0 {
+		t.Errorf("%d lookups of trivet's pods failed", n)
+	}
+}

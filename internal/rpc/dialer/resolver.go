@@ -28,7 +28,8 @@ const (
 
 // serverNames is shared by the process, so that one connection's lookup serves all others.
 var serverNames = &resolver{getenv: os.Getenv, lookupIP: func(ctx context.Context, name string) ([]netip.Addr, error) {
-	return net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+	resolvConf, _ := os.ReadFile("/etc/resolv.conf") // without it, the name stays as it is
+	return net.DefaultResolver.LookupNetIP(ctx, "ip", qualify(name, string(resolvConf)))
 }}
 
 // KeepAddresses makes the last known addresses of [Server] outlast the process, in a

@@ -61,8 +61,8 @@ those named in .only if there are any. Kubernetes needs one term to match, and e
 {{- end }}
 
 {{/*
-Follows a server's name in its address. The cluster's own search domains complete it. With the
-cluster domain, it would be tried under the node's search domains first, which go upstream.
+Follows a server's name in its address. trivet completes it with the cluster's domain, which it
+finds in the pod's search list, so the chart need not know the domain.
 */}}
 {{- define "trivet.addressSuffix" -}}
 .{{ .Release.Namespace }}.svc:7400
