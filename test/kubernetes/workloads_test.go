@@ -271,3 +271,31 @@ func awaitWorkloadCheck(t *testing.T, severity int) {
 		})
 	}
 }
+
+// TestRunWorkerAndCronJob follows the section of docs/guides/run.md.
+func TestRunWorkerAndCronJob(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	dev := ns.newDeveloper(t, "alice")
+	ns.kubectl(t, "create", "secret", "generic", "key", "--from-literal=key=s3cret")
+	const spec = `volumes: [{name: key, secret: {secretName: key}}], containers: [{name: app, image: $IMAGE, command: [sleep, "9999"],
+  env: [{name: QUEUE, value: orders}], volumeMounts: [{name: key, mountPath: /etc/shop}]}]`
+	ns.apply(t, deployment("worker", 1, spec)+`
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: report}
+spec: {schedule: "0 0 29 2 *", jobTemplate: {spec: {template: {spec: {restartPolicy: Never, terminationGracePeriodSeconds: 1, `+spec+`}}}}}`)
+	ns.deploySample(t, "api", 1)
+	ns.awaitRollout(t, "deployment/worker")
+	const script = "echo $QUEUE $(curl -fsS api) $(cat /etc/shop/key)"
+	_, finish := dev.startRun(t, true, script, "cronjob/report")
+	finish("orders app", "lacks the keys of secret/key", "kubectl create job")
+
+	_, finish = dev.startRun(t, true, "until [ -e done ]; do sleep 0.1; done; "+script, "worker", "--all", "--replace")
+	pod := ns.pods(t, "app=worker")[0]
+	ns.awaitPaused(t, pod, true)
+	run(t, kubetest.Laptop, "touch", dev.home+"/done")
+	finish("orders app s3cret")
+	ns.awaitPaused(t, pod, false)
+}
