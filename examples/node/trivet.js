@@ -17,17 +17,20 @@ export function loadProto(file) {
 }
 
 // loadContext returns the servers, the credentials directory and the namespace that
-// "trivet dev" or "trivet login" has saved.
+// "trivet dev" or "trivet login" has saved. Under "trivet connect --api", it returns the
+// address of a socket instead.
 export function loadContext() {
-  if (!process.env.TRIVET_CONFIG) throw new Error('TRIVET_CONFIG is not set; start "trivet dev" and source ~/.local/state/trivet/dev/env');
+  if (process.env.TRIVET_API) return { socket: process.env.TRIVET_API, namespace: process.env.TRIVET_NAMESPACE };
+  if (!process.env.TRIVET_CONFIG) throw new Error('TRIVET_CONFIG is not set; run this under "trivet connect --api", or start "trivet dev" and source ~/.local/state/trivet/dev/env');
   const file = YAML.parse(fs.readFileSync(process.env.TRIVET_CONFIG, 'utf8'));
   return file.contexts.find((context) => context.name === file.currentContext);
 }
 
 // connect returns a client that uses the servers that are up. Servers are given as IP:PORT.
-export function connect(Service, { servers, credentials }) {
+export function connect(Service, { servers, credentials, socket }) {
   const read = (name) => fs.readFileSync(path.join(credentials, name));
   const config = fs.readFileSync(path.join(protoDir, 'service-config.json'), 'utf8');
+  if (socket) return new Service(socket, grpc.credentials.createInsecure(), { 'grpc.service_config': config });
   // grpc-js has no health checks, so a server that is cut off must refuse the calls instead.
   const metadata = new grpc.Metadata();
   metadata.set('trivet-require-leader', 'true');

@@ -27,9 +27,14 @@ def load_protos(messages, service):
 
 
 def load_context():
-    """Returns the servers, credentials and namespace that "trivet dev" or "trivet login" has saved."""
+    """Returns the servers, credentials and namespace that "trivet dev" or "trivet login" has saved.
+
+    Under "trivet connect --api", it returns the address of a socket instead.
+    """
+    if "TRIVET_API" in os.environ:
+        return {"socket": os.environ["TRIVET_API"], "namespace": os.environ["TRIVET_NAMESPACE"]}
     if "TRIVET_CONFIG" not in os.environ:
-        sys.exit('TRIVET_CONFIG is not set; start "trivet dev" and source ~/.local/state/trivet/dev/env')
+        sys.exit('TRIVET_CONFIG is not set; run this under "trivet connect --api", or start "trivet dev" and source ~/.local/state/trivet/dev/env')
     file = yaml.safe_load(Path(os.environ["TRIVET_CONFIG"]).read_text())
     return next(context for context in file["contexts"] if context["name"] == file["currentContext"])
 
@@ -37,8 +42,10 @@ def load_context():
 def connect(context):
     """Returns a channel that uses the servers that are up. Servers are given as IP:PORT."""
     config = (PROTO / "service-config.json").read_text()
-    pem = [Path(context["credentials"], name).read_bytes() for name in ("ca.crt", "tls.key", "tls.crt")]
     options = [("grpc.service_config", config), *json.loads(config)["channelArguments"].items()]
+    if "socket" in context:
+        return grpc.insecure_channel(context["socket"], [("grpc.service_config", config), ("grpc.default_authority", "localhost")])
+    pem = [Path(context["credentials"], name).read_bytes() for name in ("ca.crt", "tls.key", "tls.crt")]
     return grpc.secure_channel("ipv4:" + ",".join(context["servers"]), grpc.ssl_channel_credentials(*pem), options)
 
 

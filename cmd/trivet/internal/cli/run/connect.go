@@ -40,7 +40,7 @@ type connector struct {
 	namespace, workload string
 	route               client.Route
 	port                uint16
-	hosts               bool
+	hosts, api          bool
 	// mappings are the ports to forward. Without any, there is a proxy or a hosts file.
 	mappings, addresses []string
 
@@ -65,15 +65,23 @@ If you name no ports, serve a SOCKS5 and HTTP proxy into the cluster. With
 --hosts, every program can instead reach Services by name, without a proxy. This
 requires administrator privileges.
 
-All users of this machine can connect with your permissions.`,
+All users of this machine can connect with your permissions.
+
+With --api, run the command after -- as a client of trivet's own gRPC API. It
+finds the address of a Unix socket in $TRIVET_API, and needs no certificate.
+Only your user can connect to that socket.`,
 		Example: `  trivet connect postgres 5432
   trivet connect svc/web 8080:80 :metrics
   trivet connect -n shop
-  trivet connect -n shop --hosts`,
+  trivet connect -n shop --hosts
+  trivet connect --api -- python3 client.py`,
 		Annotations:       map[string]string{"common": "hosts port address"},
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if c.api {
+				return c.serveAPI(cmd, args)
+			}
 			if len(args) > 0 {
 				c.workload, c.mappings = args[0], args[1:]
 			}
@@ -92,6 +100,7 @@ All users of this machine can connect with your permissions.`,
 	f.Uint16VarP(&c.port, "port", "p", defaultPort, "Serve the proxy on port `LOCAL`; 0 picks a free one")
 	f.StringSliceVar(&c.addresses, "address", []string{localhost}, "Listen for forwarded ports on these IP `addresses`")
 	f.BoolVar(&c.hosts, "hosts", false, "Add the names of Services to the hosts file, so that every program can reach them")
+	f.BoolVar(&c.api, "api", false, "Run a command that calls trivet's gRPC API at $TRIVET_API")
 	cli.AddRouteFlag(cmd, &c.route)
 	c.proxied.addFlags(f)
 	return cmd
