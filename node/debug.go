@@ -18,12 +18,16 @@ import (
 	"trivet/internal/runtime/panics"
 	"trivet/node/control"
 	nodedebug "trivet/node/debug"
+	"trivet/node/debug/ftrace"
 	"trivet/node/debug/image"
 	"trivet/node/debug/logtree"
+	"trivet/node/observe/pods"
 	"trivet/node/relayclient"
 	"trivet/node/report"
 	"trivet/node/workload/containerd"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/proto/trivet/node/v1/nodesvc"
 )
 
 const (
@@ -62,10 +66,15 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 		actors, stopActors := in.startActors(debugProcess, logger)
 		defer stopActors()
 		p := nodedebug.Process{
-			Settings: in.cfg.Debug, StateDir: in.cfg.StateDir,
+			Settings: in.cfg.Debug, StateDir: in.cfg.StateDir, WorkloadsOnly: in.cfg.Modules.WorkloadsOnly,
 			Logs: logs, Siblings: []string{supervisorProcess, trafficProcess, modulesProcess},
 			Actors: actors, Logger: logger, Registry: in.registry,
 		}
+		machineRoot := ""
+		if in.cfg.ownPod() != "" {
+			machineRoot = "/proc/1/root" // the pod has the machine's PID namespace
+		}
+		p.MachineLogs = nodedebug.NewMachineLogs(machineRoot, p.WorkloadsOnly)
 		if c := in.cfg.Containerd; c != nil {
 			p.Containerd = &image.Loader{Address: c.Address}
 			if uid := in.cfg.ownPod(); uid != "" {
@@ -80,9 +89,17 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 			return err
 		}
 		defer pool.Close()
+		resolver := pods.New(pods.Config{
+			Node: certs.Credentials().ID.Name, Containerd: in.cfg.Containerd, WorkloadsFile: in.cfg.WorkloadsFile,
+			ListOwners: func(ctx context.Context) ([]*nodev1.PodOwner, error) {
+				resp, err := nodesvc.NewNodeControlClient(pool).ListPodOwners(ctx, new(nodev1.ListPodOwnersRequest))
+				return resp.GetPods(), err
+			},
+		})
 		in.wg.Go(func() {
 			report.Run(ctx, debugProcess, pool, certs, report.CheckCrashes(debugProcess, in.welcome.Crashes), report.CheckActors(actors))
 		})
+		p.Threads = func(s nodedebug.TraceScope) (ftrace.Threads, error) { return openThreads(resolver, s) }
 		return p.Run(ctx, relayclient.Listen(ctx, in.wg, pool, logger, carrierv1.Service_SERVICE_DEBUG), certs)
 	})
 }

@@ -30,7 +30,7 @@ type ModulesConfig struct {
 	TrustBuiltin  bool     `json:"trustBuiltin,omitempty" doc:"Run the modules that are built into this node's binary without a signature, even if modules.trust lists keys."`
 	MaxMemoryMiB  uint32   `json:"maxMemoryMiB,omitempty" doc:"Maximum total memory of all modules, including their eBPF maps, in MiB. Requires ownCgroup. Defaults to half of the node daemon's cgroup memory limit, or to 2048 if the daemon has no limit."`
 	Network       string   `json:"network,omitempty" doc:"Path of the network namespace whose interfaces are visible to modules, such as /proc/1/ns/net. Defaults to the node daemon's network namespace."`
-	WorkloadsOnly bool     `json:"workloadsOnly,omitempty" doc:"Record only processes that belong to a workload, and refuse modules that cannot tell them from others. If false, modules record every process in the node daemon's PID namespace."`
+	WorkloadsOnly bool     `json:"workloadsOnly,omitempty" doc:"Record only processes that belong to a workload, and refuse modules that cannot tell them from others. Also restrict 'trivet debug trace' to them, and withhold the kernel's log and the journal. If false, modules record every process in the node daemon's PID namespace."`
 	module.SinkSettings
 }
 

@@ -28,6 +28,7 @@ var sharedFlags = map[string]string{
 	"route":      "the path of the requests in question",
 	"key":        "the key that the requests in question carry",
 	"key-file":   "a file with one half of a signing key",
+	"workload":   "the one workload to which the command is narrowed",
 	"name":       "the name of an identity",
 	"namespaces": "the namespaces that a rule covers",
 	"node":       "the node to act on",

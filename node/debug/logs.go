@@ -110,6 +110,11 @@ func (s *Service) GetLogs(req *debugapi.GetLogsRequest, out grpc.ServerStreaming
 			if err != nil {
 				return err
 			}
+			for _, l := range s.cfg.MachineLogs {
+				if err := l.check(q.filter.DN); err != nil {
+					return err
+				}
+			}
 			q.timestamps = metadataValue(ctx, debugmd.Timestamps) != ""
 			if q.timestamps {
 				_ = out.SetHeader(metadata.Pairs(debugmd.Timestamps, "true")) // if the stream is broken, Send fails too

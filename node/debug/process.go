@@ -17,6 +17,7 @@ import (
 	"trivet/internal/auth/rpcroles"
 	"trivet/internal/sys/sockutil"
 	"trivet/internal/timing/retry"
+	"trivet/node/debug/ftrace"
 	"trivet/node/debug/image"
 	"trivet/node/debug/logtree"
 	"trivet/tunnel/streamrpc"
@@ -35,9 +36,14 @@ type Process struct {
 	StateDir string
 	// Containerd is the runtime that receives images, or nil if the node has none.
 	Containerd *image.Loader
+	// Threads and WorkloadsOnly are as in [Config].
+	Threads       func(TraceScope) (ftrace.Threads, error)
+	WorkloadsOnly bool
 
 	// Logs is the tree that GetLogs serves.
 	Logs *logtree.Tree
+	// MachineLogs are added to Logs.
+	MachineLogs []*MachineLog
 	// Siblings names the node's other processes, which call [ForwardLogs].
 	Siblings []string
 
@@ -67,10 +73,14 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 	if dir := p.Settings.ContainerLogs; dir != "" {
 		wg.Go(func() { Follow(ctx, "containers", logtree.NewPodSource(dir).Run, p.Logs, p.Logger) })
 	}
+	for _, l := range p.MachineLogs {
+		wg.Go(func() { Follow(ctx, l.dn, l.Run, p.Logs, p.Logger) })
+	}
 
 	cfg := Config{
 		Logs: p.Logs, Tracer: newKernelTracer(p.Logger), Audit: auditLog, Logger: p.Logger, Metrics: metrics,
-		Actors: p.Actors, AllowOperators: p.Settings.AllowOperators,
+		Actors: p.Actors, AllowOperators: p.Settings.AllowOperators, MachineLogs: p.MachineLogs,
+		Threads: p.Threads, WorkloadsOnly: p.WorkloadsOnly,
 	}
 	if p.Containerd != nil {
 		cfg.Images = p.Containerd

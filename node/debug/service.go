@@ -20,6 +20,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/rpc/recovery"
+	"trivet/node/debug/ftrace"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/tunnel/streamrpc"
@@ -43,6 +44,12 @@ const (
 type Config struct {
 	// Logs is the tree that GetLogs serves.
 	Logs *logtree.Tree
+	// MachineLogs tell which parts of Logs the node lacks.
+	MachineLogs []*MachineLog
+	// Threads finds the threads to which a trace is restricted.
+	Threads func(TraceScope) (ftrace.Threads, error)
+	// WorkloadsOnly restricts every trace to the processes of workloads.
+	WorkloadsOnly bool
 	// Tracer, Images and Kubeconfig are optional. If one is nil, its RPC returns
 	// Unavailable.
 	Tracer     Tracer

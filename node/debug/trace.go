@@ -23,6 +23,9 @@ type traceLimits struct {
 	duration time.Duration
 }
 
+// A TraceScope selects the pods of a workload, or one of them. The zero value selects all pods.
+type TraceScope struct{ Namespace, Workload, Pod string }
+
 // A Tracer reserves and configures the kernel's tracing facilities, with tracing off.
 // If it fails or panics, it leaves the kernel unchanged.
 //
@@ -60,6 +63,17 @@ func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServ
 			Tracer: req.GetTracer(), Functions: req.GetFunctionFilter(), GraphFunctions: req.GetGraphFunctionFilter(),
 			Events: metadata.ValueFromIncomingContext(ctx, debugmd.Event), Owner: caller,
 		}}
+		scope := TraceScope{metadataValue(ctx, debugmd.Namespace), metadataValue(ctx, debugmd.Workload), metadataValue(ctx, debugmd.Pod)}
+		if scope != (TraceScope{}) {
+			if scope.Namespace == "" || scope.Workload == "" {
+				return errs.Errorf(codes.InvalidArgument, "%s and %s are both required", debugmd.Namespace, debugmd.Workload)
+			}
+			details["workload"] = scope.Namespace + "/" + scope.Workload
+			_ = out.SetHeader(metadata.Pairs(debugmd.Workload, scope.Workload)) // if the stream is broken, Send fails too
+		}
+		if scope.Workload != "" || s.cfg.WorkloadsOnly {
+			t.req.Threads = func() (ftrace.Threads, error) { return s.cfg.Threads(scope) }
+		}
 		err = s.traces.run(ctx, t)
 		details["lines"] = t.lines
 		return withDefaultCode(err, codes.Unavailable, "trace")

@@ -140,3 +140,23 @@ func TestGuestUnderDevGetsOnlyWorkloads(t *testing.T) {
 	u.runOnce("sed -i /TRIVET_GUEST_EVENT/d exits/program.bpf.c; ! sudo trivet module deploy ./exits", "name no process")
 	u.stop(dev, syscall.SIGTERM)
 }
+
+func TestDevShowsMachineOnlyWithHost(t *testing.T) {
+	u := newSudoer(t)
+	// The loop is no workload, and the shop runs no program.
+	const trace = "timeout 4 sh -c 'while sleep 0.1; do :; done' & trivet debug trace --event sched:sched_process_exec --for 3s > trace.txt && "
+	dev := u.launch(nonroot.Args(), "exec sudo trivet dev --servers 1")
+	u.await(dev, "Press Ctrl-C")
+	u.run("! trivet debug logs root.kernel", "add --host")
+	u.run("! trivet debug logs journal", "add --host")
+	u.run("trivet debug trace --event sched:sched_switch --count 1", "sched_switch")
+	u.run("trivet debug trace -w checkout --event sched:sched_switch --count 1", "sched_switch")
+	u.runOnce(trace+"! grep sleep trace.txt", "")
+	u.stop(dev, syscall.SIGTERM)
+
+	dev = u.launch(nonroot.Args(), "exec sudo trivet dev --servers 1 --host")
+	u.await(dev, "Press Ctrl-C")
+	u.run("trivet debug logs root.kernel --tail 1", "root.kernel")
+	u.runOnce(trace+"grep sleep trace.txt", "sleep")
+	u.stop(dev, syscall.SIGTERM)
+}

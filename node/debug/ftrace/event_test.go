@@ -206,3 +206,50 @@ func TestUnknownTracerOrEvent(t *testing.T) {
 		}
 	}
 }
+
+type fixedThreads []uint32
+
+func (f fixedThreads) List() ([]uint32, error) { return f, nil }
+func (fixedThreads) Close()                    {}
+
+func TestTraceOnlySomeThreads(t *testing.T) {
+	tr := newKernelTracer(t)
+	if ns, _ := os.Readlink("/proc/self/ns/pid"); ns != "pid:[4026531836]" {
+		t.Skip("SKIP reason: the kernel knows this test's processes by other IDs")
+	}
+	startLoop := func(t *testing.T, command string) (pid uint32) {
+		shell := exec.CommandContext(t.Context(), "sh", "-c", "while "+command+"; do :; done")
+		if err := shell.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = shell.Wait() })
+		return uint32(shell.Process.Pid)
+	}
+	startLoop(t, "/bin/true")
+	for _, r := range []Request{
+		{Tracer: tracerEvents, Events: []string{"sched:sched_process_exit"}},
+		{Tracer: tracerFunction, Functions: []string{"do_exit"}},
+	} {
+		t.Run(r.Tracer, func(t *testing.T) {
+			if !slices.Contains(tr.Available(), r.Tracer) {
+				t.Skip("SKIP reason: the kernel lacks the tracer")
+			}
+			shell := startLoop(t, "sleep 0.01")
+			r.Threads = func() (Threads, error) { return fixedThreads{shell}, nil }
+			lines := 0
+			err := trace(t.Context(), tr, r, func(line string) error {
+				if strings.Contains(line, "true-") {
+					t.Errorf("line %q is not of the shell's children", line)
+				}
+				lines++
+				if lines == 20 {
+					return errStop
+				}
+				return nil
+			})
+			if !errors.Is(err, errStop) {
+				t.Errorf("trace() = %v, want the exits of the shell's children", err)
+			}
+		})
+	}
+}

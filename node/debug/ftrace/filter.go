@@ -33,6 +33,7 @@ type plan struct {
 	functions []string
 	graph     []string
 	events    []event
+	threads   func() (Threads, error)
 }
 
 // event identifies a kernel event. The name may be a pattern.
@@ -42,7 +43,7 @@ func (e event) String() string { return e.system + ":" + e.name }
 
 // newPlan validates r.
 func newPlan(r Request) (plan, error) {
-	p := plan{tracer: r.Tracer, functions: r.Functions, graph: r.GraphFunctions}
+	p := plan{tracer: r.Tracer, functions: r.Functions, graph: r.GraphFunctions, threads: r.Threads}
 	events := r.Events
 	if r.Tracer == tracerNop || r.Tracer == tracerEvents {
 		// Metropolis clients have no event list, so they pass events as function

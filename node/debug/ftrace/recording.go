@@ -33,6 +33,9 @@ type Recording struct {
 	instance bool
 	lock     *os.File
 	muted    bool // setUp called muteFunctions
+	// threads is nil unless the trace is restricted, by the lists in pidFiles.
+	threads  Threads
+	pidFiles []string
 	// release restores or removes the instance. It is called with the lock held.
 	release func() error
 }
@@ -41,6 +44,9 @@ type Recording struct {
 // be called once.
 func (r *Recording) Close() error {
 	defer unlock(r.lock)
+	if r.threads != nil {
+		defer r.threads.Close()
+	}
 	return r.release()
 }
 

@@ -58,6 +58,9 @@ func (r *Recording) setUp(p plan) error {
 	if err := r.setFilters(p); err != nil {
 		return err
 	}
+	if err := r.restrictThreads(p); err != nil {
+		return err
+	}
 	if p.tracer == tracerGraph {
 		if err := muteFunctions(r.dir); err != nil {
 			return tracefsError("prepare trace: %w", err)

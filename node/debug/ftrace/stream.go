@@ -35,14 +35,21 @@ func (r *Recording) Stream(ctx context.Context, emit func(line string) error) er
 	if err := writeSetting(r.dir, "tracing_on", "1"); err != nil {
 		return tracefsError("start trace: %w", err)
 	}
-	if r.muted {
-		if err := writeSetting(r.dir, pidFilterFile); err != nil {
-			return tracefsError("start trace: %w", err)
-		}
+	if err := r.unmute(); err != nil {
+		return err
 	}
+	// The follower must end before pause, or it would undo the muting.
+	follower, following := panics.WithContext(ctx)
+	defer follower.Stop()
+	followed := make(chan struct{})
+	follower.Go(func() {
+		defer close(followed)
+		r.followThreads(following)
+	})
 	// Stop the kernel on time even if emit is blocked.
 	stopped := make(chan error, 1)
 	stop := context.AfterFunc(ctx, func() {
+		<-followed
 		panicked := panics.Catch(r.pause)
 		_ = pipe.SetReadDeadline(time.Unix(1, 0))
 		stopped <- panicked
@@ -70,6 +77,20 @@ func (r *Recording) Stream(ctx context.Context, emit func(line string) error) er
 			return err
 		}
 	}
+}
+
+// unmute undoes muteFunctions, if setUp called it.
+func (r *Recording) unmute() error {
+	switch {
+	case !r.muted:
+		return nil
+	case r.threads != nil:
+		return r.addThreads()
+	}
+	if err := writeSetting(r.dir, pidFilterFile); err != nil {
+		return tracefsError("start trace: %w", err)
+	}
+	return nil
 }
 
 // pause turns tracing off. It ignores errors because Close

@@ -36,7 +36,7 @@ type ownerRecord struct {
 }
 
 // savedSettings are restored when the top-level instance is released.
-var savedSettings = []string{"set_event", "tracing_on", "buffer_percent"}
+var savedSettings = []string{"set_event", "tracing_on", "buffer_percent", eventForkOption, functionForkOption}
 
 // acquireTop locks the top-level instance for one trace.
 func acquireTop(root, record, owner, tracer string) (rec *Recording, err error) {
@@ -117,7 +117,7 @@ func releaseTop(root, record string) error {
 	}
 	optional(muteFunctions(root))
 	failures = append(failures, writeSetting(root, "tracing_on", "0"), writeSetting(root, "current_tracer", tracerNop))
-	lists := []string{"set_event", "set_ftrace_filter", "set_graph_function", pidFilterFile, "trace"}
+	lists := []string{"set_event", "set_ftrace_filter", "set_graph_function", pidFilterFile, eventPIDFile, "trace"}
 	for _, list := range append(lists, notracePIDFiles...) {
 		optional(writeSetting(root, list))
 	}

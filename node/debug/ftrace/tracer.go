@@ -64,6 +64,9 @@ type Request struct {
 	// Events lists events to enable with any tracer, such as sched:sched_switch or
 	// syscalls:sys_enter_*.
 	Events []string
+	// Threads, if not nil, restricts the trace to the threads of its result and their
+	// descendants. The recording closes the result.
+	Threads func() (Threads, error)
 	// Owner appears in the error returned to conflicting traces.
 	Owner string
 }

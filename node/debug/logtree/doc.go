@@ -1,6 +1,6 @@
 // Package logtree stores a node's log entries in memory, keyed by the dotted
-// distinguished name (DN) of their source. It fills the tree from the node's own processes
-// and from the logs of containers.
+// distinguished name (DN) of their source. It fills the tree from the node's own processes,
+// the logs of containers, the kernel's log and the journal.
 //
 // Each DN holds a limited number of entries, and the tree has a total byte budget.
 // When the budget is exceeded, the largest DN loses its oldest entry, so a noisy

@@ -140,7 +140,12 @@ spec:
                 - SETGID
                 - KILL # stop them
                 - LEASE # remove uprobes before another user's program is overwritten
-                - SYSLOG # resolve kernel addresses in stack traces
+                {{- end }}
+                {{- if or .Values.modules.enabled .Values.debug.enabled }}
+                - SYSLOG # resolve kernel addresses in stack traces, and read the kernel's log
+                {{- end }}
+                {{- if .Values.debug.enabled }}
+                - SYS_CHROOT # run the machine's journalctl
                 {{- end }}
           volumeMounts:
             - {name: config, mountPath: /etc/trivet, readOnly: true}

@@ -165,23 +165,30 @@ func (q logQuery) checkSource(ctx context.Context, api debugsvc.NodeDebugService
 		out.Notef("Waiting for the first entry of %s. The node's sources so far: %s", q.source, known)
 		return nil
 	}
-	return errs.Errorf(codes.NotFound, "the node has no log entries from %q; its sources are: %s", q.source, known).
-		WithHint("a node has the logs of its own pods only, and only if debug.containerLogs is set; for others, use kubectl logs")
+	hint := "a node has the logs of its own pods only, and only if debug.containerLogs is set; for others, use kubectl logs"
+	if parent == "journal" {
+		hint = "a node reads only the systemd units of the kubelet and the container runtime, which may log to files instead"
+	}
+	return errs.Errorf(codes.NotFound, "the node has no log entries from %q; its sources are: %s", q.source, known).WithHint("%s", hint)
 }
 
 func newLogsCmd(t *debugTarget) *cobra.Command {
 	var q logQuery
 	cmd := &cobra.Command{
 		Use:   "logs [SOURCE]",
-		Short: "Print the logs of trivet and of the containers on a node",
+		Short: "Print the logs of a node's kernel, kubelet, containers and trivet",
 		Long: `SOURCE is a dot-separated name, which also selects all names below it. Without
-SOURCE, all logs are printed. The logs of trivet's processes are under "root".
-If the node collects the logs of its containers, they are under
-"containers.NAMESPACE.POD.CONTAINER".
+SOURCE, all logs are printed. The sources are:
+
+  root.PROCESS                         trivet's own processes
+  root.kernel                          The kernel
+  journal.UNIT                         The kubelet and the container runtime
+  containers.NAMESPACE.POD.CONTAINER   Containers, if the node collects their logs
 
 To read a pod's log, use "kubectl logs".`,
 		Example: `  trivet debug logs --tail 100 -f
-  trivet debug logs root.traffic --node node-1
+  trivet debug logs root.kernel --node node-1
+  trivet debug logs journal.kubelet --node node-1 -f
   trivet debug logs containers.shop --node node-1`,
 		Args:    cli.OptionalArg,
 		PreRunE: func(cmd *cobra.Command, _ []string) error { return t.a.RequireStreamingFormat(cmd) },
