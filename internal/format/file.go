@@ -19,7 +19,7 @@ func CheckText(what, text string, supported int) error {
 	}
 	found, err := strconv.Atoi(strings.TrimSpace(text))
 	if err != nil {
-		return fmt.Errorf("%s has the invalid format version %.20q", what, text)
+		return fmt.Errorf("%s is damaged: its format version is %.20q", what, text)
 	}
 	return Check(what, found, supported)
 }
