@@ -70,17 +70,10 @@ func Run(ctx context.Context, cfg *Config) error {
 	defer fsutil.SaveInBackground(logger)()
 	division := cfg.divideCgroup(logger)
 	defer division.close()
-	var auxiliary []supervisor.ChildSpec
-	if cfg.Modules.Enabled {
-		auxiliary = append(auxiliary, childSpec(modulesProcess, cfg.ModulesCommand, supervisor.AuxiliaryPolicy()))
-	}
-	if cfg.Debug.Enabled {
-		auxiliary = append(auxiliary, childSpec(debugProcess, cfg.DebugCommand, supervisor.AuxiliaryPolicy()))
-	}
 	return supervisor.Run(ctx, &supervisor.DaemonConfig{
 		Config: supervisor.Config{
 			Traffic:   childSpec(trafficProcess, cfg.Command, supervisor.TrafficPolicy()),
-			Auxiliary: auxiliary,
+			Auxiliary: cfg.listAuxiliary(),
 			Settings:  settings,
 			StateDir:  cfg.StateDir,
 			Listen:    cfg.Listen,
@@ -102,6 +95,17 @@ func Run(ctx context.Context, cfg *Config) error {
 		},
 		ForwardLogs: func() (*slog.Logger, func()) { return cfg.forwardLogs(logger, slog.LevelInfo, supervisorProcess) },
 	})
+}
+
+// listAuxiliary returns the enabled processes other than the traffic process.
+func (c *Config) listAuxiliary() (specs []supervisor.ChildSpec) {
+	if c.Modules.Enabled {
+		specs = append(specs, childSpec(modulesProcess, c.ModulesCommand, supervisor.AuxiliaryPolicy()))
+	}
+	if c.Debug.Enabled {
+		specs = append(specs, childSpec(debugProcess, c.DebugCommand, supervisor.AuxiliaryPolicy()))
+	}
+	return specs
 }
 
 // resumeContainers resumes the containers that a killed traffic process left paused.
