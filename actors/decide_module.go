@@ -47,6 +47,9 @@ func decideModule(root *fsm.Root, name string, wall time.Time, lim *Limits) deci
 	}
 	rollout, _ := root.UnfinishedRollout(name)
 	m := &modulePlan{root: root, module: module, rollout: rollout, wall: wall, lim: lim}
+	if m.planEnd() {
+		return decision{Commands: m.cmds}
+	}
 	m.planInstances()
 	switch rollout.GetState() {
 	case commandv1.RolloutState_ROLLOUT_STATE_PREFLIGHT:
@@ -68,6 +71,24 @@ func (m *modulePlan) elapsed(from int64, d time.Duration) bool {
 	}
 	m.wake = soonest(m.wake, left)
 	return false
+}
+
+// planEnd reports whether the module or its rollout has reached its end, and then stops it.
+func (m *modulePlan) planEnd() bool {
+	end := m.root.EndOf(m.module)
+	switch {
+	case end == 0 || !m.elapsed(end, 0):
+		return false
+	case m.rollout != nil:
+		op := &commandv1.ControlRollout{
+			Id: m.rollout.GetId(), State: commandv1.RolloutState_ROLLOUT_STATE_ABORTED, Message: "the module has reached its end",
+		}
+		m.cmds = []*commandv1.Command{{Op: &commandv1.Command_ControlRollout{ControlRollout: op}}}
+	default:
+		op := &commandv1.UndeployModule{Name: m.module.GetName(), EndedGeneration: m.module.GetGeneration()}
+		m.cmds = []*commandv1.Command{{Op: &commandv1.Command_UndeployModule{UndeployModule: op}}}
+	}
+	return true
 }
 
 // planInstances fails assignments that have timed out and retries failed ones.
@@ -237,7 +258,8 @@ func (m *modulePlan) assignNodes(slots int) bool {
 		return false
 	}
 	m.cmds = append(m.cmds, &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: &commandv1.AssignInstances{
-		Module: m.module.GetName(), Generation: m.module.GetGeneration(), Digest: m.rollout.GetToDigest(), Nodes: nodes,
+		Module: m.module.GetName(), Generation: m.module.GetGeneration(), Nodes: nodes,
+		Digest: m.rollout.GetToDigest(), Scope: m.rollout.GetScope(),
 	}}})
 	return true
 }
@@ -265,7 +287,7 @@ func (m *modulePlan) participates(name string) bool {
 func (m *modulePlan) assignedInstances() []*commandv1.InstanceRow {
 	var instances []*commandv1.InstanceRow
 	for i := range m.root.InstancesOf(m.module.GetName()) {
-		if i.GetDigest() == m.rollout.GetToDigest() && i.GetDesiredState() == deployer.ModuleState_DEPLOYED && m.participates(i.GetNode()) {
+		if fsm.IsReachedBy(m.rollout, i) && m.participates(i.GetNode()) {
 			instances = append(instances, i)
 		}
 	}
@@ -315,7 +337,7 @@ func (m *modulePlan) firstPreflightError() string {
 
 func (m *modulePlan) firstSkipReason() string {
 	for node := range m.root.Nodes {
-		if reason := m.root.SkipReason(m.rollout.GetSelector(), m.rollout.GetToDigest(), node); reason != "" {
+		if reason := m.root.SkipReason(m.rollout, m.rollout.GetToDigest(), node); reason != "" {
 			return nodeError(node.GetName(), reason)
 		}
 	}

@@ -55,7 +55,7 @@ type Leader struct {
 	expiries set[expiry]
 
 	// The groups are set when the root starts, before anything uses them.
-	agents, intercepts, modules, nodes *actor.Group
+	agents, intercepts, modules, questions, nodes *actor.Group
 
 	projector atomic.Pointer[actor.Ref[projectorMsg]]
 

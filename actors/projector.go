@@ -97,6 +97,9 @@ func (p *projector) enqueueAll(root *fsm.Root) {
 	for row := range root.Modules {
 		p.initial = append(p.initial, rowKey{fsm.TableModules, row.GetName()})
 	}
+	for row := range root.Questions {
+		p.initial = append(p.initial, rowKey{fsm.TableQuestions, row.GetId()})
+	}
 	for row := range root.Sessions {
 		key := rowKey{fsm.TableSessions, row.Id}
 		if isClient(row) {
@@ -177,7 +180,7 @@ func (p *projector) enqueueEvents() {
 // enqueueEvent queues the rows that e affects. root is the state after its batch.
 func (p *projector) enqueueEvent(root *fsm.Root, e fsm.Event) {
 	switch e.Table {
-	case fsm.TableSessions, fsm.TableIntercepts, fsm.TableModules:
+	case fsm.TableSessions, fsm.TableIntercepts, fsm.TableModules, fsm.TableQuestions:
 		p.changed = append(p.changed, rowKey{e.Table, e.Key})
 	case fsm.TableInstances, fsm.TablePreflights:
 		module, _, _ := strings.Cut(e.Key, "/")
@@ -286,6 +289,9 @@ func createRevision(root *fsm.Root, key rowKey) (uint64, bool) {
 	case fsm.TableModules:
 		row, ok := root.Module(key.id)
 		return row.GetCreateRevision(), ok
+	case fsm.TableQuestions:
+		row, ok := root.Question(key.id)
+		return row.GetCreateRevision(), ok
 	}
 	row, ok := root.Intercept(key.id)
 	return row.GetCreateRevision(), ok
@@ -332,6 +338,8 @@ func (p *projector) spawn(root *fsm.Root, key rowKey, created uint64) {
 		ref, err = p.l.spawnAgent(key.id)
 	case fsm.TableModules:
 		ref, err = p.l.spawnModule(key.id)
+	case fsm.TableQuestions:
+		ref, err = p.l.spawnQuestion(key.id)
 	default:
 		row, _ := root.Intercept(key.id)
 		ref, err = p.l.spawnIntercept(row)

@@ -29,6 +29,7 @@ func (r *root) Start(ctx *actor.Ctx[rootMsg]) error {
 	}{
 		{"intercepts", &l.intercepts},
 		{"modules", &l.modules},
+		{"questions", &l.questions},
 		{"nodes", &l.nodes},
 		{"agents", &l.agents},
 	} {

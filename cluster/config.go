@@ -99,6 +99,8 @@ type Config struct {
 	Trust modbundle.Trust
 	// Modules holds the packed bundles that the leader keeps deployed, by module name.
 	Modules map[string][]byte
+	// Builtin is as in [moduleapi.Config].
+	Builtin func(name string, params map[string]string) (*modbundle.Manifest, error)
 	// Limits holds the leader's timeouts. The zero value selects the defaults.
 	Limits actors.Limits
 	// CallLimits limits connections and calls. Zero fields select the defaults.

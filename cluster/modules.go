@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/api/moduleapi"
+	"trivet/cluster/auth/grants"
 	"trivet/cluster/blobs"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/logstore"
@@ -53,7 +54,7 @@ func (m *moduleAgents) register(g grpc.ServiceRegistrar) {
 
 // newModuleServices opens the bundle store, sets s.moduleAgents and returns the
 // public module service.
-func (s *Server) newModuleServices() (*moduleapi.Service, error) {
+func (s *Server) newModuleServices(access *grants.Authorizer) (*moduleapi.Service, error) {
 	store, err := blobs.Open(filepath.Join(s.cfg.DataDir, bundlesDir))
 	if err != nil {
 		return nil, err
@@ -61,7 +62,9 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	store.CheckRoom = s.checkRoom
 	replicator := &blobs.Replicator{Self: s.ID(), Store: store, Peers: s.dir}
 	s.backup.Bundles = replicator
-	bundles := moduleapi.New(moduleapi.Config{Core: s.engine, Blobs: replicator, Trust: s.cfg.Trust, Stopping: s.stopping})
+	bundles := moduleapi.New(moduleapi.Config{
+		Core: s.engine, Blobs: replicator, Trust: s.cfg.Trust, Access: access, Catalog: s.catalog, Builtin: s.cfg.Builtin, Stopping: s.stopping,
+	})
 	s.bundles = store
 	repairer := &blobs.Repairer{Store: store, Root: s.machine.Root, Peers: s.dir, Logger: s.log}
 	s.health.Add(repairer.Check)

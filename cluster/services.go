@@ -92,7 +92,7 @@ func (s *Server) wireServices() (err error) {
 	if err := s.wireCatalog(svc); err != nil {
 		return err
 	}
-	svc.modules, err = s.newModuleServices()
+	svc.modules, err = s.newModuleServices(svc.access)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"trivet/internal/module/modscope"
 	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -111,7 +112,7 @@ func (t *tx) describeCommand(res *commandv1.Result) auditText {
 	return t.describeResourceCommand(res)
 }
 
-// describeModuleCommand handles bundles, modules and rollouts.
+// describeModuleCommand handles bundles, modules, rollouts and questions.
 func (t *tx) describeModuleCommand(res *commandv1.Result) auditText {
 	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_PutBundle:
@@ -126,7 +127,16 @@ func (t *tx) describeModuleCommand(res *commandv1.Result) auditText {
 	case *commandv1.Command_DeleteModule:
 		return auditText{action: "module.delete", subject: op.DeleteModule.GetName()}
 	case *commandv1.Command_StartRollout:
-		return auditText{action: "rollout.start", subject: op.StartRollout.GetModule(), detail: op.StartRollout.GetDigest()}
+		text := auditText{action: "rollout.start", subject: op.StartRollout.GetModule(), detail: op.StartRollout.GetDigest()}
+		if scope := res.GetRollout().GetScope(); scope != nil {
+			text.detail += " for " + modscope.Describe(scope)
+		}
+		return text
+	case *commandv1.Command_PutQuestion:
+		x := op.PutQuestion
+		return auditText{action: "question.start", subject: x.GetModule(), detail: x.GetId() + " for " + modscope.Describe(x.GetScope())}
+	case *commandv1.Command_EndQuestion:
+		return auditText{action: "question.end", subject: res.GetQuestion().GetModule(), detail: op.EndQuestion.GetId()}
 	case *commandv1.Command_ControlRollout:
 		return describeRollout(res.GetRollout(), op.ControlRollout.GetId())
 	case *commandv1.Command_AdvanceRollout:

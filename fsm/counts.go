@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/internal/stringsx"
@@ -16,7 +17,7 @@ func (r *Root) PendingCounts(module, node string) *commandv1.ReportCounts {
 	rollout, _ := r.UnfinishedRollout(module)
 	i, _ := r.Instance(module, node)
 	round := rollout.GetCountsRound()
-	if round == 0 || !reachedBy(rollout, i) || i.GetState() != instanceSucceeded || i.GetReport().GetRound() == round {
+	if round == 0 || !IsReachedBy(rollout, i) || i.GetState() != instanceSucceeded || i.GetReport().GetRound() == round {
 		return nil
 	}
 	return &commandv1.ReportCounts{Module: module, Node: node, Generation: i.GetGeneration(), Round: round}
@@ -35,9 +36,10 @@ func (t *tx) reportCounts(op *commandv1.ReportCounts) *commandv1.Result {
 	if counts := op.GetCounts(); counts != nil {
 		request.Counts = SumCounts(counts)
 	}
-	// Only the version that the rollout replaces is a control. The node may have run another since.
+	// Only the version that the rollout replaces is a control, and only in the same scope. The node may have run another since.
 	rollout, _ := t.work.UnfinishedRollout(op.GetModule())
-	if op.GetPrevious() != nil && op.GetPreviousDigest() == rollout.GetFromDigest() {
+	m, _ := t.work.Module(op.GetModule())
+	if op.GetPrevious() != nil && op.GetPreviousDigest() == rollout.GetFromDigest() && proto.Equal(m.GetScope(), rollout.GetScope()) {
 		request.Previous = SumCounts(op.GetPrevious())
 	}
 	row, _ := t.work.Instance(op.GetModule(), op.GetNode())
@@ -74,7 +76,7 @@ func (r *Root) WaveCounts(row *commandv1.RolloutRow) []*modulev1.Counts {
 	var latest, previous []*modulev1.Counts
 	for i := range r.InstancesOf(row.GetModule()) {
 		// A node that had the bundle before the rollout may still hold an answer to an earlier one.
-		if report := i.GetReport(); reachedBy(row, i) && report.GetRound() > row.GetCreateRevision() {
+		if report := i.GetReport(); IsReachedBy(row, i) && report.GetRound() > row.GetCreateRevision() {
 			latest = append(latest, report.GetCounts())
 			previous = append(previous, report.GetPrevious())
 		}

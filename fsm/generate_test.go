@@ -59,7 +59,7 @@ var generators = []func(*rapid.T, *commandv1.Command){
 	genArriveClient, genArriveAgent, genCreate, genReview, genSet, genReport, genDepart,
 	genArriveAgent, genCreate, genReview, genSet,
 	genRemove, genExpire, genPresence, genGeneration, genEnsure, genUninstall, genNodeOps, genConfig, genTokens, genOthers,
-	genModules, genModules, genInstances, genInstances, genRollouts,
+	genModules, genModules, genInstances, genInstances, genRollouts, genQuestions,
 }
 
 func genArriveClient(t *rapid.T, c *commandv1.Command) {

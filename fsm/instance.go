@@ -5,9 +5,12 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"trivet/internal/stringsx"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
+	modulev1 "trivet/proto/trivet/module/v1"
 )
 
 const (
@@ -43,7 +46,7 @@ func (t *tx) assignInstances(op *commandv1.AssignInstances) *commandv1.Result {
 		return res
 	}
 	for _, node := range op.GetNodes() {
-		t.assign(m.GetName(), node, op.GetDigest())
+		t.assign(m.GetName(), node, op.GetDigest(), copyScope(op.GetScope()))
 	}
 	return done()
 }
@@ -56,19 +59,20 @@ func (t *tx) checkAssignment(m *commandv1.ModuleRow, op *commandv1.AssignInstanc
 	// are exempt from the rollout's limits.
 	changesNode := func(name string) bool {
 		node, _ := t.work.nodes.get(name)
-		return t.work.desiredDigest(m, node) != op.GetDigest()
+		inScope := op.GetDigest() == "" || proto.Equal(op.GetScope(), m.GetScope())
+		return t.work.desiredDigest(m, node) != op.GetDigest() || !inScope
 	}
-	if rollingOut && op.GetDigest() == rollout.GetToDigest() {
+	if rollingOut && op.GetDigest() == rollout.GetToDigest() && proto.Equal(op.GetScope(), rollout.GetScope()) {
 		if !slices.ContainsFunc(op.GetNodes(), changesNode) {
 			return nil
 		}
 		return t.checkRolloutBounds(rollout, op.GetNodes())
 	}
 	for _, name := range op.GetNodes() {
-		if i, _ := t.work.Instance(m.GetName(), name); reachedBy(rollout, i) {
+		if i, _ := t.work.Instance(m.GetName(), name); IsReachedBy(rollout, i) {
 			return notWanted("rollout %q has already updated node %q", rollout.GetId(), name)
 		}
-		if node, _ := t.work.nodes.get(name); op.GetDigest() != t.work.desiredDigest(m, node) {
+		if changesNode(name) {
 			return notWanted("the desired bundle of module %q on node %q is not %q",
 				m.GetName(), name, stringsx.Truncate(op.GetDigest(), maxText))
 		}
@@ -81,11 +85,11 @@ func notWanted(format string, args ...any) *commandv1.Result {
 }
 
 // assign records one node's assignment. An empty digest stops the module.
-func (t *tx) assign(module, node, digest string) {
+func (t *tx) assign(module, node, digest string, scope *modulev1.Scope) {
 	old, _ := t.work.Instance(module, node)
 	// Two proposers can find the same assignment due. A new generation would void the node's
 	// result for the first, and use up an attempt.
-	if !needsAssignment(old, digest) {
+	if !needsAssignment(old, digest, scope) {
 		if t.isAmbiguous() {
 			t.aside.generations[instanceKey(module, node)] = t.revision()
 		}
@@ -93,10 +97,10 @@ func (t *tx) assign(module, node, digest string) {
 	}
 	desired := deployed
 	if digest == "" {
-		desired, digest = undeployed, old.GetDigest()
+		desired, digest, scope = undeployed, old.GetDigest(), old.GetScope()
 	}
-	row := &commandv1.InstanceRow{Module: module, Node: node, Attempts: 1}
-	if old.GetDigest() == digest && old.GetDesiredState() == desired {
+	row := &commandv1.InstanceRow{Module: module, Node: node, Scope: scope, Attempts: 1}
+	if old.GetDigest() == digest && old.GetDesiredState() == desired && proto.Equal(old.GetScope(), scope) {
 		row.Attempts, row.HasRun, row.Message = old.GetAttempts()+1, old.GetHasRun(), old.GetMessage()
 	}
 	row.Digest, row.DesiredState, row.State = digest, desired, instanceInProgress
@@ -219,8 +223,8 @@ func (r *Root) InstancesOn(node string) iter.Seq[*commandv1.InstanceRow] {
 }
 
 // needsAssignment reports whether i, which may be nil, needs a new assignment to
-// reach the desired digest.
-func needsAssignment(i *commandv1.InstanceRow, digest string) bool {
+// reach the desired digest and scope.
+func needsAssignment(i *commandv1.InstanceRow, digest string, scope *modulev1.Scope) bool {
 	switch {
 	case i == nil:
 		return digest != ""
@@ -229,10 +233,14 @@ func needsAssignment(i *commandv1.InstanceRow, digest string) bool {
 	case digest == "":
 		return i.GetDesiredState() != undeployed
 	}
-	return i.GetDesiredState() != deployed || i.GetDigest() != digest
+	return !isAssigned(i, digest, scope)
 }
 
-// PendingAssignment returns the bundle that a node should run, or "" if it should
+func isAssigned(i *commandv1.InstanceRow, digest string, scope *modulev1.Scope) bool {
+	return i.GetDesiredState() == deployed && i.GetDigest() == digest && proto.Equal(i.GetScope(), scope)
+}
+
+// PendingAssignment returns the bundle that a node should run in the module's scope, or "" if it should
 // not run the module. due is false if the node already has that assignment or is
 // managed by an unfinished rollout.
 func (r *Root) PendingAssignment(module, node string) (digest string, due bool) {
@@ -241,10 +249,10 @@ func (r *Root) PendingAssignment(module, node string) (digest string, due bool) 
 		return "", false
 	}
 	i, _ := r.Instance(module, node)
-	if rollout, _ := r.UnfinishedRollout(module); reachedBy(rollout, i) {
+	if rollout, _ := r.UnfinishedRollout(module); IsReachedBy(rollout, i) {
 		return "", false
 	}
 	row, _ := r.Node(node)
 	digest = r.desiredDigest(m, row)
-	return digest, needsAssignment(i, digest) && !r.IsDeferred(module, node)
+	return digest, needsAssignment(i, digest, m.GetScope()) && !r.IsDeferred(module, node)
 }

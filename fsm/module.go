@@ -1,8 +1,9 @@
 package fsm
 
 import (
-	"maps"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/stringsx"
 	"trivet/proto/tricorder/deployer"
@@ -33,16 +34,15 @@ func (t *tx) getOrNewModule(name string) (*commandv1.ModuleRow, *commandv1.Resul
 	return &commandv1.ModuleRow{Name: name, State: undeployed}, nil
 }
 
-// setDesiredState updates a module. An unchanged module keeps its generation, so
-// assignments in flight stay valid.
-func (t *tx) setDesiredState(
-	row *commandv1.ModuleRow, digest string, state deployer.ModuleState, selector map[string]string,
-) *commandv1.ModuleRow {
-	if row.GetGeneration() != 0 && row.GetDigest() == digest && row.GetState() == state && maps.Equal(row.GetSelector(), selector) {
+// setDesiredState gives a module the digest, state, selector, scope and end of want. An unchanged module
+// keeps its generation, so assignments in flight stay valid.
+func (t *tx) setDesiredState(row, want *commandv1.ModuleRow) *commandv1.ModuleRow {
+	updated := edit(row)
+	updated.Digest, updated.State, updated.Selector = want.GetDigest(), want.GetState(), want.GetSelector()
+	updated.Scope, updated.EndsAt = want.GetScope(), want.GetEndsAt()
+	if row.GetGeneration() != 0 && proto.Equal(row, updated) {
 		return row
 	}
-	updated := edit(row)
-	updated.Digest, updated.State, updated.Selector = digest, state, selector
 	t.bumpGeneration(updated)
 	return updated
 }
@@ -63,17 +63,22 @@ func (t *tx) undeployModule(op *commandv1.UndeployModule) *commandv1.Result {
 	if !ok {
 		return moduleNotFound(op.GetName())
 	}
+	if seen := op.GetEndedGeneration(); seen != 0 {
+		if _, rollingOut := t.work.UnfinishedRollout(op.GetName()); rollingOut || seen != row.GetGeneration() {
+			return staleGeneration("module %q has been deployed again", op.GetName())
+		}
+	}
+	stopped := edit(row)
+	stopped.State, stopped.EndsAt = undeployed, 0
 	// An undeploy takes priority over a rollout in progress.
 	if rollout, ok := t.work.UnfinishedRollout(op.GetName()); ok {
 		t.closeRollout(rollout, rolloutAborted, "the module was undeployed")
 	} else if !t.work.lastChangeWasRolledBack(row) {
-		return withModule(t.setDesiredState(row, row.GetDigest(), undeployed, row.GetSelector()))
+		return withModule(t.setDesiredState(row, stopped))
 	}
 	// Even if the module never ran, this records that it is no longer wanted.
-	row = edit(row)
-	row.State = undeployed
-	t.bumpGeneration(row)
-	return withModule(row)
+	t.bumpGeneration(stopped)
+	return withModule(stopped)
 }
 
 // lastChangeWasRolledBack reports whether nobody has changed a module since a rollout of it failed.

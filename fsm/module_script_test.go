@@ -133,7 +133,12 @@ func (in *interpreter) setNodePresence(a arguments) *commandv1.Command {
 	}}}
 }
 
-func (in *interpreter) undeploy(a arguments) *commandv1.Command     { return cmdUndeploy(a.pos(0)) }
+func (in *interpreter) undeploy(a arguments) *commandv1.Command {
+	c := cmdUndeploy(a.pos(0))
+	c.GetUndeployModule().EndedGeneration = number(a.get("ended", "0"))
+	return c
+}
+
 func (in *interpreter) deleteModule(a arguments) *commandv1.Command { return cmdDeleteModule(a.pos(0)) }
 
 // assign takes MODULE BUNDLE NODE..., where the bundle "nothing" stops the module.
@@ -143,6 +148,7 @@ func (in *interpreter) assign(a arguments) *commandv1.Command {
 	if g := a.get("gen", ""); g != "" {
 		c.GetAssignInstances().Generation = number(g)
 	}
+	c.GetAssignInstances().Scope = scopeOf(a)
 	return c
 }
 
@@ -180,7 +186,35 @@ func (in *interpreter) startRollout(a arguments) *commandv1.Command {
 	op.FailureThreshold = uint32(number(a.get("threshold", "0")))
 	op.BakeTime = int64(duration(a.get("bake", "0")))
 	op.Selector, op.Preflight, op.Rollback = labels(a, "on"), a.has("preflight"), a.has("rollback")
+	op.Scope = scopeOf(a)
+	if d := a.get("for", ""); d != "" {
+		op.Duration = new(int64(duration(d)))
+	}
 	return c
+}
+
+// scopeOf parses ns=NAME and w=NAME. The flag "everywhere" gives an empty scope.
+func scopeOf(a arguments) *modulev1.Scope {
+	if len(a.named["ns"])+len(a.named["w"]) == 0 && !a.has("everywhere") {
+		return nil
+	}
+	return &modulev1.Scope{Namespaces: a.named["ns"], Workloads: a.named["w"]}
+}
+
+// putQuestion takes ID MODULE. Without for=DURATION, it is a renewal.
+func (in *interpreter) putQuestion(a arguments) *commandv1.Command {
+	return &commandv1.Command{Op: &commandv1.Command_PutQuestion{PutQuestion: &commandv1.PutQuestion{
+		Id: a.pos(0), Module: a.pos(1), Params: labels(a, "param"), Scope: scopeOf(a), Nodes: a.named["node"],
+		Duration: int64(duration(a.get("for", "0"))),
+	}}}
+}
+
+func (in *interpreter) endQuestion(a arguments) *commandv1.Command {
+	op := &commandv1.EndQuestion{Id: a.pos(0)}
+	if seen := a.get("seen", ""); seen != "" {
+		op.SeenModifyRevision = new(number(seen))
+	}
+	return &commandv1.Command{Op: &commandv1.Command_EndQuestion{EndQuestion: op}}
 }
 
 func (in *interpreter) reportPreflight(a arguments) *commandv1.Command {

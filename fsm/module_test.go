@@ -10,6 +10,7 @@ import (
 
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
+	modulev1 "trivet/proto/trivet/module/v1"
 )
 
 var (
@@ -30,6 +31,23 @@ func genModules(t *rapid.T, c *commandv1.Command) {
 		c.Op = cmdUndeploy(module).Op
 	case 6:
 		c.Op = cmdDeleteModule(module).Op
+	}
+}
+
+func genQuestions(t *rapid.T, c *commandv1.Command) {
+	c.Version = CommandVersion
+	id, scope := genKey.Draw(t, "id"), &modulev1.Scope{Namespaces: rapid.SliceOfN(genNamespace, 0, 2).Draw(t, "namespaces")}
+	duration := rapid.Int64Range(-1, 5).Draw(t, "duration") * 1e9
+	switch rapid.IntRange(0, 2).Draw(t, "question op") {
+	case 0:
+		c.Op = &commandv1.Command_PutQuestion{PutQuestion: &commandv1.PutQuestion{
+			Id: id, Module: genModule.Draw(t, "module"), Scope: scope, Nodes: genModuleNodes.Draw(t, "nodes"), Duration: duration,
+		}}
+	case 1:
+		c.Op = &commandv1.Command_EndQuestion{EndQuestion: &commandv1.EndQuestion{Id: id}}
+	case 2:
+		c.Op = cmdStartRollout(genModule.Draw(t, "module"), genDigest.Draw(t, "digest")).Op
+		c.GetStartRollout().Scope, c.GetStartRollout().Duration = scope, &duration
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// CommandVersion is the highest command version that this build supports. Version 2 has the rules of
-// version 1, but is unambiguous; see [setAside].
+// CommandVersion is the highest command version that this build supports. Version 2 adds to the rules of
+// version 1, and is unambiguous; see [setAside].
 const CommandVersion uint32 = 2
 
 // firstOp is the lowest field number of an operation in a command.
@@ -88,6 +88,8 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_ReportPreflight](): on(1, (*commandv1.Command).GetReportPreflight, (*tx).reportPreflight),
 	reflect.TypeFor[*commandv1.Command_AdvanceRollout]():  on(1, (*commandv1.Command).GetAdvanceRollout, (*tx).advanceRollout),
 	reflect.TypeFor[*commandv1.Command_SetNodePresence](): on(1, (*commandv1.Command).GetSetNodePresence, (*tx).setNodePresence),
+	reflect.TypeFor[*commandv1.Command_PutQuestion]():     on(2, (*commandv1.Command).GetPutQuestion, (*tx).putQuestion),
+	reflect.TypeFor[*commandv1.Command_EndQuestion]():     on(2, (*commandv1.Command).GetEndQuestion, (*tx).endQuestion),
 }
 
 // MinVersion returns the command version that introduced c's operation. The leader
@@ -101,10 +103,17 @@ func MinVersion(c *commandv1.Command) (version uint32, ok bool) {
 	if c.GetReportSandboxes() != nil {
 		return 2, true // logs have it at version 1, but not every server of that version knows it
 	}
-	if c.GetRaiseEpoch().GetDistrust() != nil || c.GetPutServer().GetServer().GetForked() {
+	if c.GetRaiseEpoch().GetDistrust() != nil || c.GetPutServer().GetServer().GetForked() || usesScopeOrEnd(c) {
 		return 2, true
 	}
 	return op.minVersion, true
+}
+
+func usesScopeOrEnd(c *commandv1.Command) bool {
+	if start := c.GetStartRollout(); start != nil {
+		return start.Scope != nil || start.Duration != nil
+	}
+	return c.GetAssignInstances().GetScope() != nil || c.GetUndeployModule().GetEndedGeneration() != 0
 }
 
 // An UnknownCommandError reports a command from a newer version of trivet. The

@@ -56,7 +56,7 @@ func (r *Root) PreflightsOf(rollout *commandv1.RolloutRow) iter.Seq[*commandv1.P
 func (r *Root) PendingPreflight(module, node string) (*commandv1.RolloutRow, bool) {
 	rollout, _ := r.UnfinishedRollout(module)
 	row, _ := r.Node(node)
-	if rollout.GetState() != rolloutPreflight || !r.targets(rollout.GetSelector(), rollout.GetToDigest(), row) {
+	if rollout.GetState() != rolloutPreflight || !r.targets(rollout, rollout.GetToDigest(), row) {
 		return nil, false
 	}
 	check, _ := r.preflights.get(instanceKey(module, node))

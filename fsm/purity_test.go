@@ -41,6 +41,7 @@ var allowed = []string{
 	"trivet/proto/tricorder/deployer",
 	"trivet/internal/feature",         // only constants
 	"trivet/internal/http/httpfilter", // only Shape, which compiles no regular expression
+	"trivet/internal/module/modscope", // pure functions
 	"trivet/internal/notify",          // only wakes readers
 	"trivet/internal/stringsx",        // pure functions
 }

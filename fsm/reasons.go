@@ -19,4 +19,5 @@ const (
 	ReasonTokenUsed          = "TOKEN_USED"
 	ReasonPolicyDenied       = "POLICY_DENIED"
 	ReasonModuleNotFound     = "MODULE_NOT_FOUND"
+	ReasonQuestionEnded      = "QUESTION_ENDED"
 )

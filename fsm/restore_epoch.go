@@ -55,6 +55,9 @@ func (s *Snapshot) Restored(current *Root, o RestoreOptions) (*Snapshot, error) 
 		row.State = instanceInit
 		put(t, &root.instances, row)
 	}
+	for _, row := range slices.Collect(root.Questions) {
+		drop(t, &root.questions, row.GetId()) // nobody watches any more
+	}
 	t.keepIdentities(current, continuous)
 	t.keepTokens(current)
 	if o.NewKeys {

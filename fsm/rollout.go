@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -32,7 +34,7 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	}
 	t.noteIfRefused(op)
 	if res := firstRejection(t.operatorOnly("rollouts"), checkName("module name", op.GetModule()), checkRollout(op),
-		checkLabels("selector", op.GetSelector()),
+		checkLabels("selector", op.GetSelector()), checkScope(op.GetScope()),
 		t.checkBundle(op.GetModule(), op.GetDigest())); res != nil {
 		return res
 	}
@@ -56,7 +58,15 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	if m.GetState() == deployed {
 		row.FromDigest = m.GetDigest()
 	}
-	if current, ok := t.work.UnfinishedRollout(m.GetName()); ok && samePlan(current, row) {
+	current, rollingOut := t.work.UnfinishedRollout(m.GetName())
+	row.Scope, row.EndsAt, row.Duration = m.GetScope(), m.GetEndsAt(), op.Duration
+	if op.Scope != nil {
+		row.Scope = copyScope(op.GetScope())
+	}
+	if op.Duration != nil {
+		row.EndsAt = t.endAfter(op.GetDuration())
+	}
+	if rollingOut && samePlan(current, row) {
 		return withRollout(current) // a retry, or a user reattaching to the rollout
 	}
 	if res := t.checkNoRollout(m.GetName()); res != nil {
@@ -67,7 +77,7 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	}
 	// Retry earlier failures of this bundle, which would end the rollout at once.
 	for _, i := range slices.Collect(t.work.InstancesOf(m.GetName())) {
-		if reachedBy(row, i) && i.GetState() == instanceFailed {
+		if IsReachedBy(row, i) && i.GetState() == instanceFailed {
 			t.resetInstance(i)
 		}
 	}
@@ -98,6 +108,8 @@ func (t *tx) trimRolloutHistory(module, running string) {
 func samePlan(a, b *commandv1.RolloutRow) bool {
 	return a.GetToDigest() == b.GetToDigest() &&
 		maps.Equal(a.GetSelector(), b.GetSelector()) &&
+		proto.Equal(a.GetScope(), b.GetScope()) &&
+		a.GetDuration() == b.GetDuration() &&
 		slices.Equal(a.GetWaves(), b.GetWaves()) &&
 		a.GetBakeTime() == b.GetBakeTime() &&
 		a.GetFailureThreshold() == b.GetFailureThreshold()
@@ -118,6 +130,8 @@ func checkRollout(op *commandv1.StartRollout) *commandv1.Result {
 		return invalid("the last wave must be 100%%, not %d%%", last)
 	case op.GetBakeTime() < 0:
 		return invalid("bake time must not be negative")
+	case op.GetDuration() < 0 || op.GetDuration() > maxDuration:
+		return invalid("the duration must be between zero and ten years")
 	case op.GetFailureThreshold() > maxPercent:
 		return invalid("failure threshold %d%% is above 100%%", op.GetFailureThreshold())
 	}
@@ -216,7 +230,9 @@ func (t *tx) endRollout(row *commandv1.RolloutRow, state commandv1.RolloutState,
 		}
 		m.PreviousDigests = append([]string{old}, m.PreviousDigests[:min(len(m.PreviousDigests), maxPreviousVersions-1)]...)
 	}
-	t.setDesiredState(m, row.GetToDigest(), deployed, row.GetSelector())
+	t.setDesiredState(m, &commandv1.ModuleRow{
+		Digest: row.GetToDigest(), State: deployed, Selector: row.GetSelector(), Scope: row.GetScope(), EndsAt: row.GetEndsAt(),
+	})
 	return row
 }
 
@@ -256,10 +272,10 @@ func unfinished(row *commandv1.RolloutRow) bool {
 	return false
 }
 
-// reachedBy reports whether i is assigned the bundle of an unfinished rollout.
+// IsReachedBy reports whether i is assigned the bundle and the scope of an unfinished rollout.
 // Either argument may be nil.
-func reachedBy(row *commandv1.RolloutRow, i *commandv1.InstanceRow) bool {
-	return unfinished(row) && i.GetDesiredState() == deployed && i.GetDigest() == row.GetToDigest()
+func IsReachedBy(row *commandv1.RolloutRow, i *commandv1.InstanceRow) bool {
+	return unfinished(row) && isAssigned(i, row.GetToDigest(), row.GetScope())
 }
 
 // checkRolloutBounds rejects assignments that exceed the wave size, as a guard
@@ -269,7 +285,7 @@ func (t *tx) checkRolloutBounds(row *commandv1.RolloutRow, nodes []string) *comm
 	p := t.work.Progress(row)
 	added := map[string]bool{}
 	for _, name := range nodes {
-		if i, _ := t.work.Instance(row.GetModule(), name); reachedBy(row, i) {
+		if i, _ := t.work.Instance(row.GetModule(), name); IsReachedBy(row, i) {
 			// A reassignment does not count against the limits.
 			continue
 		}
@@ -312,7 +328,7 @@ type Progress struct {
 func (r *Root) Progress(row *commandv1.RolloutRow) Progress {
 	var p Progress
 	for node := range r.Nodes {
-		if r.targets(row.GetSelector(), row.GetToDigest(), node) {
+		if r.targets(row, row.GetToDigest(), node) {
 			p.countNode(r, row, node)
 		}
 	}
@@ -328,7 +344,7 @@ func (p *Progress) countNode(r *Root, row *commandv1.RolloutRow, node *commandv1
 	i, _ := r.Instance(row.GetModule(), node.GetName())
 	if skipsRollouts(node) {
 		p.Absent++
-		if node.GetDrain() == nil && reachedBy(row, i) && i.GetGeneration() > row.GetCreateRevision() {
+		if node.GetDrain() == nil && IsReachedBy(row, i) && i.GetGeneration() > row.GetCreateRevision() {
 			p.Lost++
 		}
 		return
@@ -340,7 +356,7 @@ func (p *Progress) countNode(r *Root, row *commandv1.RolloutRow, node *commandv1
 			p.CheckFailed++
 		}
 	}
-	if reachedBy(row, i) {
+	if IsReachedBy(row, i) {
 		p.Assigned++
 		switch i.GetState() {
 		case instanceSucceeded:
@@ -354,7 +370,7 @@ func (p *Progress) countNode(r *Root, row *commandv1.RolloutRow, node *commandv1
 // Participates reports whether node is selected by the rollout, can run its bundle, and
 // is neither absent nor drained.
 func (r *Root) Participates(rollout *commandv1.RolloutRow, node *commandv1.NodeRow) bool {
-	return r.targets(rollout.GetSelector(), rollout.GetToDigest(), node) && !skipsRollouts(node)
+	return r.targets(rollout, rollout.GetToDigest(), node) && !skipsRollouts(node)
 }
 
 // PendingNodes yields, in name order, the present nodes that need an assignment
@@ -367,10 +383,10 @@ func (r *Root) PendingNodes(row *commandv1.RolloutRow) iter.Seq2[string, bool] {
 		}
 		for node := range r.Nodes {
 			i, _ := r.Instance(row.GetModule(), node.GetName())
-			reached := reachedBy(row, i)
+			reached := IsReachedBy(row, i)
 			due := i.GetState() == instanceInit
 			if !reached {
-				due = r.targets(row.GetSelector(), row.GetToDigest(), node)
+				due = r.targets(row, row.GetToDigest(), node)
 			}
 			if due && !skipsRollouts(node) && !yield(node.GetName(), reached) {
 				return

@@ -28,6 +28,7 @@ type tables struct {
 	rollouts   table[*commandv1.RolloutRow]
 	preflights table[*commandv1.PreflightRow]
 	departed   table[*commandv1.RemovedNodeRow]
+	questions  table[*commandv1.QuestionRow]
 }
 
 func newTables() tables {
@@ -51,6 +52,7 @@ func newTables() tables {
 		rollouts:   newTable(rolloutKind),
 		preflights: newTable(preflightKind),
 		departed:   newTable(removedNodeKind),
+		questions:  newTable(questionKind),
 	}
 }
 
@@ -75,6 +77,7 @@ func (t *tables) publish(prev *tables) tables {
 		rollouts:   t.rollouts.publish(&prev.rollouts),
 		preflights: t.preflights.publish(&prev.preflights),
 		departed:   t.departed.publish(&prev.departed),
+		questions:  t.questions.publish(&prev.questions),
 	}
 }
 
@@ -96,7 +99,7 @@ func (t *tables) allTables(yield func(anyTable) bool) {
 	for _, each := range [...]anyTable{
 		&t.sessions, &t.intercepts, &t.nodes, &t.workloads, &t.identities, &t.tokens, &t.configs, &t.servers,
 		&t.writers, &t.results, &t.keys, &t.policies, &t.removals,
-		&t.bundles, &t.modules, &t.instances, &t.rollouts, &t.preflights, &t.departed,
+		&t.bundles, &t.modules, &t.instances, &t.rollouts, &t.preflights, &t.departed, &t.questions,
 	} {
 		if !yield(each) {
 			return
@@ -255,3 +258,5 @@ var preflightKind = rowKind(
 	TablePreflights,
 	func(row *commandv1.PreflightRow) string { return instanceKey(row.GetModule(), row.GetNode()) },
 )
+
+var questionKind = rowKind(TableQuestions, (*commandv1.QuestionRow).GetId)

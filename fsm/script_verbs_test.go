@@ -93,6 +93,8 @@ func newInterpreter(t *testing.T) *interpreter {
 		"advance":       command(in.advanceRollout),
 		"preflight":     command(in.reportPreflight),
 		"counts":        command(in.reportCounts),
+		"ask":           command(in.putQuestion),
+		"end-question":  command(in.endQuestion),
 		"due":           in.due,
 		"progress":      in.progress,
 		"nothing":       command(func(arguments) *commandv1.Command { return &commandv1.Command{} }),
@@ -282,6 +284,8 @@ func (in *interpreter) rows(a arguments) string {
 		return list(root.Rollouts)
 	case "preflights":
 		return list(root.Preflights)
+	case "questions":
+		return list(root.Questions)
 	case "meta":
 		return compact(root.Meta())
 	}
@@ -622,7 +626,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
 		"rollout", "control", "advance", "preflight", "counts", "presence",
 		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain", "sandboxes",
-		"tick", "raise-epoch",
+		"tick", "raise-epoch", "ask", "end-question",
 	}
 	if ops.Len() != len(names) || ops.Len() != len(appliers) {
 		t.Errorf("%d operations, %d verbs, %d appliers", ops.Len(), len(names), len(appliers))

@@ -5,6 +5,7 @@ import (
 
 	"trivet/internal/feature"
 	commandv1 "trivet/proto/trivet/command/v1"
+	modulev1 "trivet/proto/trivet/module/v1"
 )
 
 // maxLabels bounds the labels of a node or selector.
@@ -23,8 +24,8 @@ func checkLabels(owner string, labels map[string]string) *commandv1.Result {
 	return nil
 }
 
-// selects reports whether node has modules enabled and matches selector.
-func selects(selector map[string]string, node *commandv1.NodeRow) bool {
+// SelectsNode reports whether node has modules enabled and matches selector.
+func SelectsNode(selector map[string]string, node *commandv1.NodeRow) bool {
 	for key, value := range selector {
 		if got, ok := node.GetLabels()[key]; !ok || got != value {
 			return false
@@ -33,28 +34,36 @@ func selects(selector map[string]string, node *commandv1.NodeRow) bool {
 	return node.GetModules()
 }
 
-// SkipReason returns why a node that matches selector cannot run a bundle. It returns
-// "" if the node can, or does not match.
-func (r *Root) SkipReason(selector map[string]string, digest string, node *commandv1.NodeRow) string {
+// A Placement says where a bundle runs. A module and a rollout each have one.
+type Placement interface {
+	GetSelector() map[string]string
+	GetScope() *modulev1.Scope
+}
+
+// SkipReason returns why a node that p selects cannot run a bundle. It returns
+// "" if the node can, or is not selected.
+func (r *Root) SkipReason(p Placement, digest string, node *commandv1.NodeRow) string {
 	switch {
-	case !selects(selector, node):
+	case !SelectsNode(p.GetSelector(), node):
 		return ""
 	case node.GetUpstreamAgent() == nil:
 		return node.GetMissingFeatures()[feature.Modules]
+	case p.GetScope() != nil:
+		return "an upstream Tricorder agent cannot limit a module to a scope"
 	}
 	bundle, _ := r.Bundle(digest)
 	return cmp.Or(bundle.GetUpstreamProblem(), node.GetUpstreamAgent().GetProblem())
 }
 
-// targets reports whether a node matches selector and can run a bundle.
-func (r *Root) targets(selector map[string]string, digest string, node *commandv1.NodeRow) bool {
-	return selects(selector, node) && r.SkipReason(selector, digest, node) == ""
+// targets reports whether p selects a node that can run a bundle.
+func (r *Root) targets(p Placement, digest string, node *commandv1.NodeRow) bool {
+	return SelectsNode(p.GetSelector(), node) && r.SkipReason(p, digest, node) == ""
 }
 
 // desiredDigest returns the bundle that node should run, ignoring any unfinished
 // rollout, or "" for none.
 func (r *Root) desiredDigest(m *commandv1.ModuleRow, node *commandv1.NodeRow) string {
-	if m.GetState() != deployed || !r.targets(m.GetSelector(), m.GetDigest(), node) {
+	if m.GetState() != deployed || !r.targets(m, m.GetDigest(), node) {
 		return ""
 	}
 	return m.GetDigest()

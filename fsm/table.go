@@ -37,12 +37,13 @@ const (
 	TableRollouts
 	TablePreflights
 	TableRemovedNodes
+	TableQuestions
 )
 
 var tableNames = [...]string{
 	"", "sessions", "intercepts", "nodes", "workloads", "identities", "tokens", "dedupe", "config",
 	"servers", "meta", "keys", "policies", "removals", "bundles", "modules", "instances", "rollouts",
-	"preflights", "removed nodes",
+	"preflights", "removed nodes", "questions",
 }
 
 // String returns the table's name, plural and lower case.

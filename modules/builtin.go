@@ -8,12 +8,16 @@ import (
 )
 
 // Configure returns the built-in module with the given name and parameters.
-func Configure(name string, params map[string]modbundle.Literal) (*modbundle.Bundle, error) {
+func Configure[S ~string](name string, params map[string]S) (*modbundle.Bundle, error) {
 	b, err := Bundle(name)
 	if err != nil || len(params) == 0 {
 		return b, err
 	}
-	return modinfer.Resolve(b, modinfer.Options{Name: name, Overrides: modinfer.Overrides{Params: params}})
+	literals := make(map[string]modbundle.Literal)
+	for param, value := range params {
+		literals[param] = modbundle.Literal(value)
+	}
+	return modinfer.Resolve(b, modinfer.Options{Name: name, Overrides: modinfer.Overrides{Params: literals}})
 }
 
 // IsBuiltin reports whether b is a module of this build, with any parameters. The same programs under

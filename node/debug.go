@@ -26,8 +26,6 @@ import (
 	"trivet/node/report"
 	"trivet/node/workload/containerd"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	nodev1 "trivet/proto/trivet/node/v1"
-	"trivet/proto/trivet/node/v1/nodesvc"
 )
 
 const (
@@ -91,10 +89,7 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 		defer pool.Close()
 		resolver := pods.New(pods.Config{
 			Node: certs.Credentials().ID.Name, Containerd: in.cfg.Containerd, WorkloadsFile: in.cfg.WorkloadsFile,
-			ListOwners: func(ctx context.Context) ([]*nodev1.PodOwner, error) {
-				resp, err := nodesvc.NewNodeControlClient(pool).ListPodOwners(ctx, new(nodev1.ListPodOwnersRequest))
-				return resp.GetPods(), err
-			},
+			ListOwners: pods.AskServers(pool),
 		})
 		in.wg.Go(func() {
 			report.Run(ctx, debugProcess, pool, certs, report.CheckCrashes(debugProcess, in.welcome.Crashes), report.CheckActors(actors))

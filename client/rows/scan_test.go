@@ -191,7 +191,7 @@ func TestGapsBecomeOneWarning(t *testing.T) {
 
 func TestWatchReportsEachOutageOnce(t *testing.T) {
 	t.Parallel()
-	w := &watch{events: make(chan Event, 10), nodes: make(map[string]*nodeState)}
+	w := &watch{events: make(chan Event, 10), nodes: make(map[string]*nodeState), awaited: make(map[string]bool)}
 	wantReports := func(when string, want int) {
 		t.Helper()
 		w.reportDown(t.Context(), "n", errDisconnected)

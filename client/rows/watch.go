@@ -38,6 +38,10 @@ type WatchRequest struct {
 	Columns []string
 	// Conditions must all hold. The nodes evaluate them.
 	Conditions []Condition
+	// Params sets parameters of a built-in module. With any, the module runs for this watch even if it is deployed.
+	Params map[string]string
+	// Duration, if known, is how long the caller will watch. The watch fails at once if it may not last that long.
+	Duration time.Duration
 }
 
 // An Event is a response or an error from one node.
@@ -58,40 +62,50 @@ type Event struct {
 	Joined bool
 	// Err reports that the node became unavailable. The watch resumes when it returns.
 	Err error
+	// Question is set, without a Node, if the watch runs the module itself: in the first event, and whenever
+	// its nodes or Omission change. Omission says why the module cannot run for some pod.
+	Question *modulev1.Question
+	Omission string
+	// Ready marks the event with which the module runs on all nodes that the watch began with. It is set at most once.
+	// Of a question that began without nodes, one node suffices.
+	Ready bool
 }
 
 // Watch streams a module's rows from all nodes until ctx is done, handle returns an
 // error, or the request fails permanently. Calls to handle are serialized. If
 // handle is too slow, nodes drop rows and report how many.
 //
+// If Conditions require a namespace, a workload or a pod that no deployment records, Watch asks a question: a
+// built-in module then runs for those pods until Watch returns, or fails at the cluster's time limit. To cause
+// events and miss none, wait for [Event.Ready].
+//
 // It fails with NotFound for an unknown module and with InvalidArgument for an
 // unknown column.
 func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event) error) error {
-	modules, err := r.listModules(ctx)
+	w := &watch{Reader: r, req: req, events: make(chan Event), nodes: make(map[string]*nodeState), awaited: make(map[string]bool)}
+	var err error
+	w.question, err = r.ask(ctx, req)
+	if err == nil && w.question == nil {
+		w.module, err = r.checkDeployed(ctx, req)
+	}
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
-	if modules != nil && modules[rowset.ModuleOf(req.Module)] == nil {
-		return moduleNotFound(req.Module, modules)
-	}
-	if err := r.checkWatch(ctx, req, modules); err != nil {
-		return cmp.Or(context.Cause(ctx), err)
+	if w.question != nil {
+		defer w.question.end(ctx)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	w := &watch{
-		Reader: r,
-		req:    req,
-		module: modules[rowset.ModuleOf(req.Module)],
-		events: make(chan Event),
-		cancel: cancel,
-		nodes:  make(map[string]*nodeState),
-	}
+	w.cancel = cancel
 	defer w.wg.Wait()
 	defer cancel(nil)
+	if w.question != nil {
+		w.wg.Go(func() { w.cancel(w.question.renew(ctx)) })
+	}
 	w.wg.Go(func() { w.discoverNodes(ctx) })
 	for {
 		select {
 		case e := <-w.events:
+			e.Ready = e.State.GetRunning() && w.markRunning(e.Node)
 			if err := handle(e); err != nil {
 				return err
 			}
@@ -99,6 +113,19 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// checkDeployed validates a request for a deployed module, and returns the module if the caller may list it.
+func (r *Reader) checkDeployed(ctx context.Context, req WatchRequest) (*modulev1.Module, error) {
+	modules, err := r.listModules(ctx)
+	module := modules[rowset.ModuleOf(req.Module)]
+	switch {
+	case err != nil:
+		return nil, err
+	case modules != nil && module == nil:
+		return nil, moduleNotFound(req.Module, modules)
+	}
+	return module, r.checkWatch(ctx, req, modules)
 }
 
 // checkWatch validates a request against the tables of all nodes. No single node can,
@@ -139,14 +166,18 @@ func (r *Reader) checkWatch(ctx context.Context, req WatchRequest, modules map[s
 
 type watch struct {
 	*Reader
-	req    WatchRequest
-	module *modulev1.Module // as of the start; nil if unknown
-	events chan Event
-	cancel context.CancelCauseFunc
-	wg     sync.WaitGroup
+	req      WatchRequest
+	module   *modulev1.Module // as of the start; nil if unknown
+	question *question        // nil if the module is deployed
+	events   chan Event
+	cancel   context.CancelCauseFunc
+	wg       sync.WaitGroup
 
 	mu    sync.Mutex
 	nodes map[string]*nodeState // guarded by mu
+	// awaited has the nodes that [Event.Ready] still waits for. isReady is set once it has been sent.
+	awaited map[string]bool // guarded by mu
+	isReady bool            // guarded by mu
 }
 
 // nodeState tracks the stream to one node.
@@ -167,12 +198,18 @@ func (w *watch) discoverNodes(ctx context.Context) {
 	tick := time.NewTicker(discoverInterval)
 	defer tick.Stop()
 	for first := true; ; first = false {
+		var changed <-chan struct{}
+		if w.question != nil {
+			changed = w.question.changed.Next()
+			w.question.report(func(e Event) { w.emit(ctx, e) })
+		}
 		if err := w.openStreams(ctx, first); err != nil && (first || isPermanent(err)) {
 			w.cancel(err)
 			return
 		}
 		select {
 		case <-tick.C:
+		case <-changed:
 		case <-ctx.Done():
 			return
 		}
@@ -182,6 +219,9 @@ func (w *watch) discoverNodes(ctx context.Context) {
 // openStreams opens a stream to each connected node that has none.
 func (w *watch) openStreams(ctx context.Context, first bool) error {
 	nodes, err := w.listNodes(ctx, w.req.Conditions)
+	if w.question != nil {
+		nodes, err = w.question.selectNodes(nodes, err)
+	}
 	if err != nil {
 		return err
 	}
@@ -207,11 +247,15 @@ func (w *watch) openStreams(ctx context.Context, first bool) error {
 			defer dialed[i].conn.Close()
 			err := w.recvResponses(ctx, dialed[i])
 			w.markClosed(n.GetName())
-			if isPermanent(err) {
+			switch reason := errs.Reason(err); {
+			case reason == rowproto.ReasonQuestionEnded: // its renewal fails with the cause
+			case reason == rowproto.ReasonQuestionFailed:
+				w.cancel(errs.New(codes.FailedPrecondition, reason, "node %s: %w", n.GetName(), err).WithHint("%s", errs.From(err).Hint))
+			case isPermanent(err):
 				w.cancel(err)
-				return
+			default:
+				w.reportDown(ctx, n.GetName(), err)
 			}
-			w.reportDown(ctx, n.GetName(), err)
 		})
 	}
 	return err
@@ -238,6 +282,9 @@ func (w *watch) claimNode(name string, first bool) bool {
 		n = newNodeState()
 		n.down = !first
 		w.nodes[name] = n
+		if first && !excludes(w.module, name) {
+			w.awaited[name] = true
+		}
 	}
 	if n.open || time.Now().Before(n.retryAt) {
 		return false
@@ -289,6 +336,16 @@ func (w *watch) emit(ctx context.Context, e Event) {
 	}
 }
 
+// markRunning reports whether the watch becomes ready now that the module runs on the node.
+func (w *watch) markRunning(name string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.awaited, name)
+	becomesReady := !w.isReady && len(w.awaited) == 0
+	w.isReady = w.isReady || becomesReady
+	return becomesReady
+}
+
 // markActive records that the module runs on the node.
 func (w *watch) markActive(name string) {
 	w.mu.Lock()
@@ -300,7 +357,7 @@ func (w *watch) markActive(name string) {
 func (w *watch) recvResponses(ctx context.Context, n *node) error {
 	stream, err := n.api.Watch(ctx, &rowv1.WatchRequest{
 		Module: w.req.Module, Columns: w.req.Columns, Conditions: rowproto.EncodeConditions(w.req.Conditions),
-		AllowMissing: true,
+		AllowMissing: true, Question: w.question.id(),
 	}, grpc.MaxCallRecvMsgSize(maxMessage))
 	if err != nil {
 		return err

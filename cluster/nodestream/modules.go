@@ -57,6 +57,8 @@ func (m Modules) isAffectedBy(e fsm.Event) bool {
 		return row.GetNode() == m.Node
 	case *commandv1.NodeRow:
 		return row.GetName() == m.Node
+	case *commandv1.QuestionRow:
+		return slices.Contains(row.GetNodes(), m.Node) // a question never leaves a node
 	}
 	return e.Table == fsm.TableModules || e.Table == fsm.TableRollouts
 }
@@ -73,7 +75,9 @@ func (m Modules) proposeAssignments(ctx context.Context, root *fsm.Root) error {
 		if !due {
 			continue
 		}
-		op := &commandv1.AssignInstances{Module: row.GetName(), Generation: row.GetGeneration(), Digest: digest, Nodes: []string{m.Node}}
+		op := &commandv1.AssignInstances{
+			Module: row.GetName(), Generation: row.GetGeneration(), Digest: digest, Scope: row.GetScope(), Nodes: []string{m.Node},
+		}
 		_, err := m.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: op}})
 		switch errs.Code(err) {
 		case codes.OK:

@@ -13,7 +13,7 @@ func TestFlagsTakeEffectOrAreRefused(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, cmdtree.Commands...)
 	for args, want := range map[string]string{
-		"module deploy open-snoop -n shop":          "records all namespaces",
+		"module deploy open-snoop -A -n shop":       "cannot be combined",
 		"-n shop module delete open-snoop":          "--namespace does not apply to trivet module delete",
 		"debug logs --node a -n shop":               "--namespace does not apply",
 		"admin identity deny client/bob -n shop":    "--namespace does not apply",

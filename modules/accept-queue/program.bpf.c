@@ -68,7 +68,7 @@ int on_file(struct bpf_iter__task_file *ctx)
 		return 0;
 	}
 	sk = find_socket(file, SOCK_STREAM, IPPROTO_TCP);
-	if (!sk || BPF_CORE_READ(sk, __sk_common.skc_state) != LISTEN)
+	if (!sk || BPF_CORE_READ(sk, __sk_common.skc_state) != LISTEN || trivet_skips(socket_cgroup(sk), task->tgid))
 		return 0;
 	listener = (void *)sk;
 	inode = BPF_CORE_READ(file, f_inode, i_ino);

@@ -156,7 +156,7 @@ int BPF_PROG(on_issue, struct request *request)
 	else
 		f.key.cgroup = charged_cgroup(bio);
 	BPF_CORE_READ_STR_INTO(&f.key.disk, request, q, disk, disk_name);
-	if (operation >= REQ_OP_DRV_IN || !is_selected(f.key.disk))
+	if (operation >= REQ_OP_DRV_IN || !is_selected(f.key.disk) || trivet_skips(f.key.cgroup, f.key.pid))
 		return 0;
 	f.key.operation = operation < other ? operation : other;
 	if (bpf_map_update_elem(&in_flight, &address, &f, BPF_ANY))

@@ -491,6 +491,8 @@ int BPF_PROG(on_return, void *regs, long result)
 
 	if (form == OTHER || (result <= 0 && !refused) || (pid && pid != current_pid()) || is_32bit_syscall(regs))
 		return 0;
+	if (skips_current())
+		return 0;
 	read_syscall_args(&a, regs);
 	sk = (u64)find_socket(find_file(a.arg[0]), SOCK_DGRAM, IPPROTO_UDP);
 	flags = form == MESSAGE ? a.arg[2] : form == ADDRESSED || form == MESSAGES ? a.arg[3] : 0;

@@ -52,7 +52,7 @@ static __always_inline struct event *begin_event(enum error error)
 	u32 current_uid = bpf_get_current_uid_gid();
 	struct event *e = (struct event *)scratch();
 
-	if (!e || (uid >= 0 && uid != current_uid))
+	if (!e || (uid >= 0 && uid != current_uid) || skips_current())
 		return NULL;
 	e->time = bpf_ktime_get_ns();
 	e->cgroup = bpf_get_current_cgroup_id();

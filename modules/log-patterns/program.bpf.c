@@ -179,7 +179,7 @@ int BPF_PROG(on_return, void *regs, long result)
 	read_syscall_args(&a, regs);
 	if (number == LISTEN_CALL)
 		on_listen(a.arg[0]);
-	else if (!result)
+	else if (!result || skips_current())
 		return 0;
 	else if (number == WRITE || number == WRITEV)
 		on_write(a.arg[0], number == WRITE ? BUFFER : BUFFERS, a.arg[1], result);

@@ -54,6 +54,8 @@ static __always_inline void start_wait(struct task_struct *task, bool preempted,
 		bpf_map_delete_elem(&waits, &tid);
 		return;
 	}
+	if (trivet_skips(task->cgroups->dfl_cgrp->kn->id, task->tgid))
+		return;
 	wait.start = now;
 	if (state & TASK_UNINTERRUPTIBLE)
 		wait.state = uninterruptible;

@@ -154,6 +154,8 @@ int BPF_PROG(on_victim, u64 task_or_tid)
 	victim = kill->target;
 	if (task_or_tid != (u64)victim && task_or_tid != kill->target_tid)
 		return 0;
+	if (skips_task(victim))
+		return 0;
 	e = trivet_begin(&events, sizeof(*e));
 	if (!e)
 		return 0;

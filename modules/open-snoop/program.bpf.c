@@ -103,7 +103,7 @@ int BPF_PROG(on_return, void *regs, long result)
 	struct event *e;
 	u64 size;
 
-	if (call == none || (failed_only && result >= 0) || (pid && pid != current_pid()))
+	if (call == none || (failed_only && result >= 0) || (pid && pid != current_pid()) || skips_current())
 		return 0;
 	current_uid = bpf_get_current_uid_gid();
 	e = scratch();

@@ -136,6 +136,8 @@ int BPF_PROG(on_drop, struct sk_buff *skb, u64 location)
 	state = BPF_CORE_READ(sk, __sk_common.skc_state);
 	if (state != TIME_WAIT && state <= CLOSING) /* the others are too short to have a cgroup */
 		key.cgroup = socket_cgroup(sk);
+	if (trivet_skips(key.cgroup, 0))
+		return 0;
 	if (sk)
 		key.netns_id = BPF_CORE_READ((struct sock_common___net *)sk, skc_net.net, ns.inum);
 	else

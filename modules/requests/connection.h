@@ -397,7 +397,7 @@ static __always_inline struct process find_process(void)
 	bpf_core_read_str(p.command, sizeof(p.command), &task->group_leader->comm);
 	/* The requests that the proxy passes on are reported at their two ends. */
 	p.traced = !is_proxy(&p) && (!pid || pid == p.pid) && (!trivet_pid_namespace || is_on_node()) &&
-		   !bpf_map_lookup_elem(&marks, &foreign);
+		   !bpf_map_lookup_elem(&marks, &foreign) && !trivet_skips(p.cgroup, p.pid);
 	p.shift = shift ? *shift : 0;
 	return p;
 }

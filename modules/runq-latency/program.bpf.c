@@ -44,7 +44,7 @@ static __always_inline void set_waiting(struct task_struct *task, u64 since)
 	u32 tid = task->pid;
 	u64 *entry;
 
-	if (!is_selected(task))
+	if (!is_selected(task) || (since && trivet_skips(task->cgroups->dfl_cgrp->kn->id, task->tgid)))
 		return;
 	entry = bpf_map_lookup_elem(&waiting, &tid);
 	if (entry)

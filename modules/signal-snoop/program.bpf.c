@@ -86,7 +86,7 @@ int BPF_PROG(on_signal, int number, struct kernel_siginfo *info, struct task_str
 	u32 target_pid = BPF_CORE_READ(target, tgid);
 	struct event *e;
 
-	if (!is_selected(number) || (pid && pid != target_pid))
+	if (!is_selected(number) || (pid && pid != target_pid) || skips_task(target))
 		return 0;
 	e = trivet_begin(&events, sizeof(*e));
 	if (!e)
@@ -134,7 +134,7 @@ static __always_inline int report_failure(void *regs, long result)
 		return 0;
 	}
 	/* Signal 0 only asks whether the process exists. */
-	if (!number || !is_selected(number) || (pid && pid != current_pid()))
+	if (!number || !is_selected(number) || (pid && pid != current_pid()) || skips_current())
 		return 0;
 	e = trivet_begin(&events, sizeof(*e));
 	if (!e)

@@ -68,7 +68,7 @@ static __always_inline void start_attempt(struct sock *sk)
 
 	if (mark)
 		*mark = true;
-	if (port && port != remote_port(&sk->__sk_common))
+	if ((port && port != remote_port(&sk->__sk_common)) || trivet_skips(socket_cgroup(sk), current_pid()))
 		return;
 	a = bpf_sk_storage_get(&attempts, sk, NULL, BPF_SK_STORAGE_GET_F_CREATE);
 	if (!a) {
@@ -156,7 +156,7 @@ static __always_inline int report_failure(void *regs, long result)
 	read_syscall_args(&a, regs);
 	sk = find_socket(find_file(a.arg[0]), SOCK_STREAM, IPPROTO_TCP);
 	e.remote_port = read_socket_address(e.remote_ip, a.arg[1]);
-	if (!sk || (port && port != e.remote_port))
+	if (!sk || (port && port != e.remote_port) || trivet_skips(socket_cgroup(sk), current_pid()))
 		return 0;
 	e.time = bpf_ktime_get_ns();
 	e.cgroup = socket_cgroup(sk);

@@ -65,7 +65,7 @@ static __always_inline void report(struct sock *sk, struct sock_common *connecti
 	struct owner *owner;
 	struct event *e;
 
-	if (port && port != local && port != remote)
+	if ((port && port != local && port != remote) || trivet_skips(socket_cgroup(sk), 0))
 		return;
 	e = trivet_begin(&events, sizeof(*e));
 	if (!e)

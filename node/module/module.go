@@ -6,6 +6,7 @@
 // module. Each actor starts a child process (package worker), in which package
 // instance connects the eBPF programs to the WASM guest. Rows flow from the worker
 // to package sink, bypassing the actor, and package rowapi serves them to users.
+// Package question has the same actors run modules for the users who watch them.
 // Package profiler records CPU profiles, with an actor and a worker of its own.
 package module
 
@@ -33,6 +34,7 @@ import (
 	"trivet/internal/sys/netns"
 	"trivet/modules"
 	"trivet/node/module/deploy"
+	"trivet/node/module/question"
 	"trivet/node/module/worker"
 	"trivet/node/observe/peernames"
 	"trivet/node/observe/pods"
@@ -118,7 +120,11 @@ func Run(ctx context.Context, cfg Config) error {
 	peerNames, stopPeers := startPeers(cfg.Pool)
 	defer stopPeers()
 	runner := &runner{workers: workers, pods: resolver, peers: peerNames, router: router, store: store, exiting: ctx.Done()}
-	agent, err := deploy.New(deploy.Config{
+	var agent *deploy.Agent
+	questions := question.NewBoard(question.Config{
+		Load: cfg.loadBuiltin, Start: runner.startAsked, StartJob: func(j *deploy.Job) func() { return agent.StartJob(j) },
+	})
+	agent, err = deploy.New(deploy.Config{
 		Actors:  cfg.Actors,
 		Trusted: trusted,
 		Exempt:  func(b *modbundle.Bundle) bool { return cfg.TrustBuiltin && modules.IsBuiltin(b) },
@@ -127,9 +133,10 @@ func Run(ctx context.Context, cfg Config) error {
 		},
 		Check:   runner.check,
 		Prepare: runner.prepare,
-		Start:   runs.Track(runner.start),
+		Start:   runs.Track(runner.startDeployed),
 		OnDesiredState: func(desired *nodev1.DesiredModules) {
 			runs.Retain(desired)
+			questions.Update(desired.GetQuestions())
 			if err := store.Reconcile(desired); err != nil {
 				cfg.Logger.Error("failed to delete the rows of deleted modules", "err", err)
 			}
@@ -153,6 +160,7 @@ func Run(ctx context.Context, cfg Config) error {
 			Store:         store,
 			Counts:        counter,
 			Runs:          runs,
+			Questions:     questions,
 			HoldView:      cfg.HoldView,
 			Record:        profiles.Record,
 			Refusal:       support.Check(feature.Modules),
@@ -167,6 +175,7 @@ func Run(ctx context.Context, cfg Config) error {
 		checks := append(cfg.Checks, router.Check, report.CheckActors(cfg.Actors))
 		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, checks...)
 	})
+	wg.Go(func() { questions.Run(ctx) })
 	wg.Go(func() { watchRows(ctx, store, filepath.Join(cfg.StateDir, rowsDir)) })
 	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		return followModules(ctx, conn, agent)
@@ -174,18 +183,20 @@ func Run(ctx context.Context, cfg Config) error {
 	return nil
 }
 
+// loadBuiltin is [question.Config.Load].
+func (cfg *Config) loadBuiltin(name string, params map[string]string) (*modbundle.Bundle, error) {
+	if len(cfg.TrustedKeys) > 0 && !cfg.TrustBuiltin {
+		return nil, errs.Errorf(codes.PermissionDenied, "the node runs only signed modules, and the built-in ones are not signed").
+			WithHint("an operator can set modules.trustBuiltin, in the chart or in the nodes' configuration")
+	}
+	return modules.Configure(name, params)
+}
+
 func newResolver(cfg Config) *pods.Resolver {
 	return pods.New(pods.Config{
 		Node: cfg.Certs.Credentials().ID.Name, Containerd: cfg.Containerd, WorkloadsFile: cfg.WorkloadsFile, Registry: cfg.Registry,
 		WorkloadsOnly: cfg.WorkloadsOnly,
-		ListOwners: func(ctx context.Context) (owners []*nodev1.PodOwner, err error) {
-			err = cfg.Pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) error {
-				resp, err := nodesvc.NewNodeControlClient(conn).ListPodOwners(ctx, new(nodev1.ListPodOwnersRequest))
-				owners = resp.GetPods()
-				return err
-			})
-			return owners, err
-		},
+		ListOwners: pods.AskServers(cfg.Pool),
 	})
 }
 

@@ -10,23 +10,25 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/actor"
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/module/modscope"
 	"trivet/node/module/deploy"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
+	"trivet/node/module/question"
 	"trivet/node/module/worker"
 	"trivet/node/observe/peernames"
 	"trivet/node/observe/pods"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
+	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/rowset"
 )
 
-// lossInterval is how often a worker's loss counters are turned into gaps.
-const lossInterval = 500 * time.Millisecond
-
-// A runner starts workers and connects them to the sinks.
+// A runner starts workers and connects them to their outputs.
 type runner struct {
 	workers *worker.Host
 	pods    *pods.Resolver
@@ -37,25 +39,48 @@ type runner struct {
 	exiting <-chan struct{}
 }
 
+// An output says whose rows a run produces, and where they go.
+type output struct {
+	scope pods.Scope
+	// scopeCause, if set, explains to later readers why the rows of other pods are missing.
+	scopeCause store.Cause
+	open       func(sink.Schema) sink.Table
+	history    interface {
+		RecordStart(table string)
+		RecordGap(table string, gap store.Gap)
+		RecordStop(table string, at time.Time, cause store.Cause)
+	}
+}
+
+// toStore returns the output of a deployed module.
+func (r *runner) toStore(scope *modulev1.Scope) output {
+	out := output{open: r.router.Open, history: r.store}
+	if scope != nil {
+		out.scope = func(namespace, workload string) bool { return modscope.Includes(scope, namespace, workload) }
+		out.scopeCause = store.ScopeCause(modscope.Describe(scope))
+	}
+	return out
+}
+
 // A run is a worker that counts as done only when its sinks have been closed.
 type run struct {
 	*worker.Worker
+	output
+	filter    *pods.Filter // may be nil
 	tables    []*table
 	usage     usageTable
 	manifest  *modbundle.Manifest
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
-
-	releaseFilter func()
 }
 
 func (r *run) Done() <-chan struct{} { return r.done }
 
-// Counters does not count foreign rows.
+// Counters does not count omitted rows.
 func (r *run) Counters() instance.Counters {
 	c := r.Worker.Counters()
 	for _, t := range r.tables {
-		c.Rows -= min(t.lookup.Foreign(), c.Rows)
+		c.Rows -= min(t.lookup.Omitted(), c.Rows)
 	}
 	c.Rows += r.usage.rows.Load()
 	return c
@@ -89,6 +114,15 @@ func (r *run) addWarnings(warnings []string, ofPods func(*pods.Lookup) []string)
 	return warnings
 }
 
+// Rescope makes the programs skip the processes that are now outside the scope.
+func (r *run) Rescope() {
+	r.Skip(func() map[ebpf.Subject]bool {
+		subjects := make(map[ebpf.Subject]bool)
+		r.filter.ListExcluded(func(cgroup uint64, pid uint32) { subjects[ebpf.Subject{Cgroup: cgroup, PID: pid}] = true })
+		return subjects
+	})
+}
+
 func (r *run) Stop() error {
 	r.stoppedAt.CompareAndSwap(nil, new(time.Now()))
 	err := r.Worker.Stop()
@@ -104,13 +138,13 @@ type table struct {
 	peers  *peernames.Lookup
 }
 
-func (r *runner) openTable(m *modbundle.Manifest) (*table, error) {
-	lookup, err := r.pods.Open(m)
+func (r *runner) openTable(m *modbundle.Manifest, out output) (*table, error) {
+	lookup, err := r.pods.Open(m, out.scope)
 	if err != nil {
 		return nil, err
 	}
 	columns := m.Schema().WithPodNames()
-	sinks := r.router.Open(sink.Schema{Module: m.Name, Columns: columns.WithPeerNames(), Metrics: m.Metrics})
+	sinks := out.open(sink.Schema{Module: m.Name, Columns: columns.WithPeerNames(), Metrics: m.Metrics})
 	return &table{name: m.Name, sinks: sinks, lookup: lookup, peers: r.peers.Open(columns)}, nil
 }
 
@@ -121,67 +155,80 @@ func (t *table) append(rows rowset.Block) {
 }
 
 func (r *run) release() {
-	r.releaseFilter()
+	r.filter.Close()
 	for _, t := range r.tables {
 		t.lookup.Close()
 		t.sinks.Close()
 	}
 }
 
-// openFilter returns the filter of a worker, which lasts until release is called. It also fails if a table
-// of the module cannot be filtered.
-func (r *runner) openFilter(b *modbundle.Bundle) (_ worker.Filter, release func(), _ error) {
-	f, err := r.pods.OpenFilter()
+// openFilter returns the filter of a module, or nil, and the form that a worker takes. The caller must close the filter.
+// It fails if the module cannot be limited as it must be.
+func (r *runner) openFilter(b *modbundle.Bundle, scope pods.Scope) (*pods.Filter, worker.Filter, error) {
+	if scope != nil && b.Manifest.Privileged {
+		return nil, worker.Filter{}, errs.Errorf(codes.FailedPrecondition,
+			"the module cannot be limited to workloads, because it is privileged, and its changes would affect all of them")
+	}
+	f, err := r.pods.OpenFilter(scope)
 	if err != nil || f == nil {
-		return worker.Filter{}, func() {}, err
+		return nil, worker.Filter{}, err
 	}
 	for _, m := range b.Manifest.Split() {
-		lookup, err := r.pods.Open(m)
+		lookup, err := r.pods.Open(m, scope)
 		if err != nil {
 			f.Close()
-			return worker.Filter{}, nil, err
+			return nil, worker.Filter{}, err
 		}
 		lookup.Close()
 	}
-	return worker.Filter{Includes: f.Includes, Strict: f.IsStrict()}, f.Close, nil
+	return f, worker.Filter{Includes: f.Includes, Strict: f.IsStrict(), Scoped: scope != nil}, nil
 }
 
 // check is [deploy.Config.Check].
-func (r *runner) check(ctx context.Context, b *modbundle.Bundle) error {
-	filter, release, err := r.openFilter(b)
+func (r *runner) check(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) error {
+	f, filter, err := r.openFilter(b, r.toStore(scope).scope)
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer f.Close()
 	return r.workers.Check(ctx, b, filter)
 }
 
 // prepare is [deploy.Config.Prepare].
-func (r *runner) prepare(ctx context.Context, b *modbundle.Bundle) error {
+func (r *runner) prepare(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) error {
 	// Without any lookup, the resolver would stop following processes, and then take long to start again.
-	lookup, err := r.pods.Open(b.Manifest.Split()[0])
+	lookup, err := r.pods.Open(b.Manifest.Split()[0], nil)
 	if err != nil {
 		return err
 	}
 	context.AfterFunc(ctx, lookup.Close)
-	filter, release, err := r.openFilter(b)
+	f, filter, err := r.openFilter(b, r.toStore(scope).scope)
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer f.Close()
 	return r.workers.Prepare(ctx, b, filter)
 }
 
-// start is a [deploy.StartFunc].
-func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Running, err error) {
-	filter, release, err := r.openFilter(b)
+// startDeployed is a [deploy.StartFunc].
+func (r *runner) startDeployed(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) (deploy.Running, error) {
+	return r.start(ctx, b, r.toStore(scope))
+}
+
+// startAsked is [question.Config.Start].
+func (r *runner) startAsked(ctx context.Context, b *modbundle.Bundle, shared *question.Run) (question.Running, error) {
+	return r.start(ctx, b, output{scope: shared.Includes, open: shared.Open, history: shared})
+}
+
+func (r *runner) start(ctx context.Context, b *modbundle.Bundle, out output) (question.Running, error) {
+	f, filter, err := r.openFilter(b, out.scope)
 	if err != nil {
 		return nil, err
 	}
-	current := &run{manifest: b.Manifest, releaseFilter: release, done: make(chan struct{})}
+	current := &run{output: out, filter: f, manifest: b.Manifest, done: make(chan struct{})}
 	var sinks []func(rowset.Block)
 	for _, m := range b.Manifest.Split() {
-		t, err := r.openTable(m)
+		t, err := r.openTable(m, out)
 		if err != nil {
 			current.release()
 			return nil, err
@@ -194,8 +241,9 @@ func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Runni
 		return nil, err
 	}
 	began := time.Now()
+	current.Rescope()
 	for _, t := range current.tables {
-		r.store.RecordStart(t.name)
+		out.history.RecordStart(t.name)
 	}
 	var wg sync.WaitGroup
 	if b.Manifest.Decoder == modbundle.RequestsDecoder {
@@ -205,7 +253,7 @@ func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Runni
 		defer close(current.done)
 		defer wg.Wait()
 		defer current.release()
-		r.recordLosses(ctx, current, began)
+		current.monitor(ctx, began)
 		for _, t := range current.tables {
 			r.recordStop(current, t.name)
 		}
@@ -223,90 +271,17 @@ type usageTable struct {
 // startUsage records the table requests_pods until the worker exits.
 func (r *runner) startUsage(wg *sync.WaitGroup, w *run, m *modbundle.Manifest) {
 	name, columns := m.Name+"_"+pods.UsageTable, pods.UsageColumns(m.Observable)
-	sinks := r.router.Open(sink.Schema{Module: name, Columns: columns})
-	r.store.RecordStart(name)
+	sinks := w.open(sink.Schema{Module: name, Columns: columns})
+	w.history.RecordStart(name)
 	wg.Go(func() {
 		defer sinks.Close()
-		r.pods.RecordUsage(w.Worker.Done(), columns, func(rows rowset.Block, err error) {
+		r.pods.RecordUsage(w.Worker.Done(), w.scope, columns, func(rows rowset.Block, err error) {
 			sinks.Append(rows)
 			w.usage.rows.Add(uint64(rows.Len))
 			w.usage.err.Store(&err)
 		})
 		r.recordStop(w, name)
 	})
-}
-
-// recordLosses records the events that a worker loses, until it exits. The programs count
-// them together, so any table may lack them.
-func (r *runner) recordLosses(ctx context.Context, w *run, since time.Time) {
-	ticker := time.NewTicker(lossInterval)
-	defer ticker.Stop()
-	var before instance.Counters
-	var unnamed uint64
-	lookup := w.tables[0].lookup
-	for exited := false; !exited; {
-		select {
-		case <-ticker.C:
-		case <-w.Worker.Done():
-			exited = true
-		}
-		_, end := actor.Step(ctx, "record losses")
-		after := w.Counters()
-		marks, complete := w.TakeMarks()
-		now := time.Now()
-		gaps := followMarks(marks, lookup.Find, w.SetForeign)
-		// Complete marks leave out only the programs that the kernel skipped to prevent recursion.
-		// The decoder finds those losses by the offsets of the connection, and reports them in rows.
-		if after.Dropped > before.Dropped && !complete {
-			gaps = append(gaps, store.Gap{Cause: store.CauseKernel})
-		}
-		if after.Failed > before.Failed {
-			gaps = append(gaps, store.Gap{Cause: store.CauseConvert})
-		}
-		if n := lookup.Unnamed(); n > unnamed {
-			unnamed = n
-			if len(lookup.Problems()) > 0 {
-				gaps = append(gaps, store.Gap{Cause: store.CauseUnnamed})
-			}
-		}
-		r.recordGaps(w, gaps, since, now)
-		before, since = after, now
-		end()
-	}
-}
-
-// recordGaps records gaps for the given period in all tables of w.
-func (r *runner) recordGaps(w *run, gaps []store.Gap, from, to time.Time) {
-	for _, t := range w.tables {
-		for _, gap := range gaps {
-			gap.From, gap.To = from, to
-			r.store.RecordGap(t.name, gap)
-		}
-	}
-}
-
-// followMarks returns the gaps of the node's own processes, without their times. It makes the programs
-// skip the foreign processes that have marks, whose events would only crowd out the others.
-func followMarks(
-	marks []ebpf.Mark, find func(cgroup uint64, pid uint32) pods.Origin, setForeign func(pid uint32, foreign bool),
-) (gaps []store.Gap) {
-	for _, mark := range marks {
-		p := find(mark.Cgroup, mark.PID)
-		setForeign(mark.PID, p.Foreign && p.Running && !p.Unknown)
-		gap := store.Gap{Cause: store.CauseKernel, Scoped: !p.Unknown, Namespace: p.Namespace, Workload: p.Workload}
-		switch mark.Kind {
-		case ebpf.MarkSampled:
-			gap.Cause = store.CauseSampled
-		case ebpf.MarkForeign:
-			// A MarkForeign on one of the node's own processes means that the programs went on skipping
-			// it after it had become a workload, which is a loss too.
-			gap.Cause = store.CauseJoined
-		}
-		if !p.Foreign && mark.Kind != ebpf.MarkBusy && !slices.Contains(gaps, gap) {
-			gaps = append(gaps, gap)
-		}
-	}
-	return gaps
 }
 
 func (r *runner) recordStop(ended *run, table string) {
@@ -319,5 +294,5 @@ func (r *runner) recordStop(ended *run, table string) {
 		cause = store.CauseRestart
 	default:
 	}
-	r.store.RecordStop(table, at, cause)
+	ended.history.RecordStop(table, at, cause)
 }

@@ -48,6 +48,7 @@ func TestConsole(t *testing.T) {
 
 	// Modules.
 	t.Run("BuiltinModule", f.testBuiltinModule)
+	t.Run("Watch", f.testWatch)
 	t.Run("Modules", f.testModules)
 	t.Run("Application", f.testApplication)
 

@@ -61,6 +61,22 @@ func (f *fixture) testBuiltinModule(t *testing.T) {
 	b.awaitText("h1", "undeployed")
 }
 
+func (f *fixture) testWatch(t *testing.T) {
+	b := f.open(t, harness.ClientContext, "workloads/"+harness.Namespace+"/"+harness.Workload+"/watch")
+	eval[bool](b, `document.querySelector("#field-module").value = "open-snoop", true`)
+	b.fill("#field-params", "failed_only=true")
+	b.click("#watch")
+	b.awaitText("#watched .badge", "running")
+	f.Curl(t.Context(), t, f.V4.URL("no-such-page"))
+	b.awaitText("#rows", "no-such-page")
+	b.screenshot("workload-watch")
+	b.click("#stop")
+	wait.Until(t, "the module has ended", func() bool { return !strings.Contains(f.MustRun(t, "module", "list").Out, "watched") })
+
+	b.visit("workloads/" + harness.Namespace + "/" + harness.Workload + "/watch?module=open-snoop&params=colour=red")
+	b.awaitText("main", "colour")
+}
+
 func (f *fixture) testModules(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "modules")
 	second := f.AddNode(t, secondNode, []byte("workloads: []"))

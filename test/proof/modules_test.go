@@ -24,6 +24,7 @@ import (
 	"trivet/node/module/worker"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
+	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/kit/blocktest"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/deploytest"
@@ -54,14 +55,17 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 	router := sink.NewRouter(rows)
 	workers := worker.New(worker.Config{Command: func() *exec.Cmd { return exec.Command(binary, "node", "module") }, Logger: logger})
 	t.Cleanup(workers.Close)
-	check := func(ctx context.Context, b *modbundle.Bundle) error { return workers.Check(ctx, b, worker.Filter{}) }
-	m := deploytest.Connect(t, deploy.Config{Check: check, Start: func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+	check := func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) error {
+		return workers.Check(ctx, b, worker.Filter{})
+	}
+	start := func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) (deploy.Running, error) {
 		w, err := workers.Start(ctx, b, worker.Filter{}, router.Open(sink.Schema{Module: b.Manifest.Name, Columns: b.Manifest.Schema()}).Append)
 		if err != nil {
 			return nil, err
 		}
 		return w, nil
-	}})
+	}
+	m := deploytest.Connect(t, deploy.Config{Check: check, Start: start})
 	// Mostly use runq-latency, which starts fast and always has counts.
 	var bundles [20][]byte
 	for i := range bundles {

@@ -93,7 +93,10 @@ var allowed = map[string][]string{
 }
 
 // pureLibraries are the internal packages that fsm and rowset may import.
-var pureLibraries = []string{"trivet/internal/feature", "trivet/internal/http/httpfilter", "trivet/internal/notify", "trivet/internal/stringsx"}
+var pureLibraries = []string{
+	"trivet/internal/feature", "trivet/internal/http/httpfilter", "trivet/internal/module/modscope", "trivet/internal/notify",
+	"trivet/internal/stringsx",
+}
 
 func TestDependencyDirection(t *testing.T) {
 	for path, p := range listPackages(t) {

@@ -50,6 +50,7 @@ var actorRows = map[string]actorRow{
 	"server/node":        {provoke: (*actorCell).killTrafficProcess},
 	"server/intercept":   {provoke: (*actorCell).interceptBriefly},
 	"server/module":      {},
+	"server/question":    {use: (*actorCell).ask},
 	"traffic/forwarder":  {},
 	"traffic/reconciler": {vital: true, provoke: (*actorCell).interceptBriefly},
 	"traffic/agent":      {provoke: (*actorCell).interceptBriefly},
@@ -440,6 +441,11 @@ func (c *actorCell) reloadNode() error {
 
 func (c *actorCell) profile() error {
 	return c.try("profile", nodeFlag, "--pid", fmt.Sprint(c.Node.PID()), "--for", "1s")
+}
+
+// ask lasts for a renewal, of which the question's actor hears.
+func (c *actorCell) ask() error {
+	return c.try("module", "watch", "signal-snoop", "-n", harness.Namespace, "--for", "5s")
 }
 
 func (c *actorCell) trace() error {

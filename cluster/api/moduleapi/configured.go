@@ -80,7 +80,8 @@ func planModule(root *fsm.Root, name, digest string, now time.Time) plan {
 	_, rolling := root.UnfinishedRollout(name)
 	deployed := m.GetState() == deployer.ModuleState_DEPLOYED
 	ours := last != nil && last.GetCreatedBy() == ""
-	matches := deployed && m.GetDigest() == digest && len(m.GetSelector()) == 0
+	isLimited := len(m.GetSelector()) > 0 || m.GetScope() != nil || m.GetEndsAt() != 0
+	matches := deployed && m.GetDigest() == digest && !isLimited
 	switch {
 	case digest == "" && ours && (deployed || rolling):
 		return plan{step: stepUndeploy}
@@ -93,7 +94,7 @@ func planModule(root *fsm.Root, name, digest string, now time.Time) plan {
 		return plan{
 			problem: fmt.Sprintf("module %s does not follow the configuration, because %s has changed it",
 				name, cmp.Or(m.GetChangedBy(), last.GetCreatedBy())),
-			hint: fmt.Sprintf("hand it back with `trivet module deploy %s` (and --param tls=true for requests.tls), "+
+			hint: fmt.Sprintf("hand it back with `trivet module deploy %s` (and --param tls=true for requests.tls, and -A --for 0 after a scope or an end), "+
 				"or remove it from modules.deploy (in the chart, set %[1]s.enabled=false)", name),
 		}
 	case last.GetState() != commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK || last.GetToDigest() != digest:

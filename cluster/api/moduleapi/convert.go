@@ -53,6 +53,8 @@ func moduleToAPI(root *fsm.Root, row *commandv1.ModuleRow) *modulev1.Module {
 		Digest:   row.GetDigest(),
 		Selector: row.GetSelector(),
 		Versions: make(map[string]string),
+		Scope:    row.GetScope(),
+		EndTime:  timestamp(row.GetEndsAt()),
 	}
 	if previous := row.GetPreviousDigests(); len(previous) > 0 {
 		m.PreviousDigest = previous[0]
@@ -110,12 +112,12 @@ func instanceToAPI(root *fsm.Root, m *commandv1.ModuleRow, node *commandv1.NodeR
 // skipReason returns why a node cannot run the newest version that is meant for it, or "".
 func skipReason(root *fsm.Root, m *commandv1.ModuleRow, node *commandv1.NodeRow) string {
 	if r, ok := root.UnfinishedRollout(m.GetName()); ok {
-		return root.SkipReason(r.GetSelector(), r.GetToDigest(), node)
+		return root.SkipReason(r, r.GetToDigest(), node)
 	}
 	if m.GetState() != deployer.ModuleState_DEPLOYED {
 		return ""
 	}
-	return root.SkipReason(m.GetSelector(), m.GetDigest(), node)
+	return root.SkipReason(m, m.GetDigest(), node)
 }
 
 func instanceState(i *commandv1.InstanceRow, pending bool) modulev1.InstanceState {
@@ -147,6 +149,8 @@ func rolloutToAPI(root *fsm.Root, row *commandv1.RolloutRow) *modulev1.Rollout {
 		EndTime:         timestamp(row.GetEndedAt()),
 		Rollback:        row.GetRollback(),
 		Silent:          row.GetSilent(),
+		Scope:           row.GetScope(),
+		ModuleEndTime:   timestamp(row.GetEndsAt()),
 	}
 	for i, counts := range root.WaveCounts(row) {
 		if counts.GetNodes() > 0 {
@@ -182,7 +186,7 @@ func wavesToAPI(root *fsm.Root, row *commandv1.RolloutRow) (waves []*modulev1.Wa
 			continue
 		}
 		i, _ := root.Instance(row.GetModule(), node.GetName())
-		if i.GetDesiredState() == deployer.ModuleState_DEPLOYED && i.GetDigest() == row.GetToDigest() {
+		if fsm.IsReachedBy(row, i) {
 			reached = append(reached, node.GetName())
 		} else {
 			waiting = append(waiting, node.GetName())
@@ -194,6 +198,18 @@ func wavesToAPI(root *fsm.Root, row *commandv1.RolloutRow) (waves []*modulev1.Wa
 		waves, start = append(waves, &modulev1.Wave{Percent: percent, Nodes: nodes[start:end]}), end
 	}
 	return waves
+}
+
+func questionToAPI(row *commandv1.QuestionRow) *modulev1.Question {
+	return &modulev1.Question{
+		Id:        row.GetId(),
+		Module:    row.GetModule(),
+		Params:    row.GetParams(),
+		Scope:     row.GetScope(),
+		Nodes:     row.GetNodes(),
+		CreatedBy: row.GetCreatedBy(),
+		EndTime:   timestamp(row.GetEndsAt()),
+	}
 }
 
 // timestamp converts Unix nanoseconds, mapping zero to nil.

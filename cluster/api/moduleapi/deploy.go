@@ -3,6 +3,7 @@
 package moduleapi
 
 import (
+	"cmp"
 	"context"
 
 	"google.golang.org/grpc/codes"
@@ -42,6 +43,10 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 		FailureThreshold: strategy.GetFailureThreshold(),
 		Preflight:        !strategy.GetSkipPreflight(),
 		Rollback:         req.GetRollback(),
+		Scope:            req.GetScope(),
+	}
+	if req.GetDuration() != nil {
+		start.Duration = new(int64(req.GetDuration().AsDuration()))
 	}
 	module, _ := root.Module(name)
 	last := lastRollout(root, name)
@@ -51,7 +56,7 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 		failing := len(retry) > 0
 		rolledBack := last.GetState() == commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK
 		// After a rollback, a plain deploy tries the rejected version again, unless instances have failed.
-		keepsVersion := !hasPlan(start) && (failing || !rolledBack)
+		keepsVersion := !hasPlan(start) && start.Scope == nil && start.Duration == nil && (failing || !rolledBack)
 		switch isDeployed := module.GetState() == deployer.ModuleState_DEPLOYED; {
 		case last == nil:
 			return nil, errs.New(codes.NotFound, fsm.ReasonModuleNotFound, "module %q not found", name)
@@ -66,6 +71,13 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 	continues := rollingOut && start.Digest == last.GetToDigest()
 	if continues || req.GetDigest() == "" {
 		inheritPlan(start, last)
+		// A running module keeps its end, and one that starts again runs for as long as before.
+		if continues || module.GetState() != deployer.ModuleState_DEPLOYED {
+			start.Duration = cmp.Or(start.Duration, last.Duration)
+		}
+	}
+	if continues && start.Scope == nil && module.GetScope() != nil {
+		start.Scope = new(modulev1.Scope) // the rollout removes the scope
 	}
 	// The state machine accepts the plan of the unfinished rollout, and refuses any other.
 	cmds := []*commandv1.Command{{Op: &commandv1.Command_StartRollout{StartRollout: start}}}
@@ -94,6 +106,7 @@ func inheritPlan(start *commandv1.StartRollout, last *commandv1.RolloutRow) {
 	if len(start.Selector) == 0 {
 		start.Selector = last.GetSelector()
 	}
+	start.Scope = cmp.Or(start.Scope, last.GetScope())
 }
 
 // lastRollout returns the latest rollout of a module, or nil.
@@ -193,7 +206,7 @@ func (s *Service) Get(ctx context.Context, req *modulev1.GetRequest) (*modulev1.
 	return &modulev1.GetResponse{Module: moduleToAPI(root, row)}, nil
 }
 
-// List returns all modules and bundles.
+// List returns all modules, bundles and questions.
 func (s *Service) List(ctx context.Context, _ *modulev1.ListRequest) (*modulev1.ListResponse, error) {
 	root, err := s.cfg.Core.Read(ctx, engine.Latest, 0)
 	if err != nil {
@@ -205,6 +218,9 @@ func (s *Service) List(ctx context.Context, _ *modulev1.ListRequest) (*modulev1.
 	}
 	for row := range root.Modules {
 		out.Modules = append(out.Modules, moduleToAPI(root, row))
+	}
+	for row := range root.Questions {
+		out.Questions = append(out.Questions, questionToAPI(row))
 	}
 	return out, nil
 }

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package moduleapi serves trivet.module.v1.Modules, through which operators push
-// and deploy module bundles and nodes download them.
+// and deploy module bundles, nodes download them, and users ask questions.
 package moduleapi
 
 import (
@@ -13,8 +13,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/blobs"
+	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -40,6 +42,12 @@ type Config struct {
 	Blobs *blobs.Replicator
 	// Trust determines which signatures Push accepts.
 	Trust modbundle.Trust
+	// Access and Catalog decide the scope and the nodes of a question.
+	Access  *grants.Authorizer
+	Catalog catalog.Catalog
+	// Builtin returns the manifest of a built-in module with the given parameters. It fails with NotFound
+	// for any other name. Without it, there are no questions.
+	Builtin func(name string, params map[string]string) (*modbundle.Manifest, error)
 	// Stopping is closed at shutdown to end open watches.
 	Stopping <-chan struct{}
 }

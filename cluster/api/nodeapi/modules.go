@@ -4,6 +4,7 @@ package nodeapi
 
 import (
 	"cmp"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -13,6 +14,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
+	modulev1 "trivet/proto/trivet/module/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 )
@@ -38,6 +40,9 @@ func (s *Service) SyncModules(stream nodesvc.NodeControl_SyncModulesServer) erro
 	var sent *nodev1.DesiredModules
 	send := func(root *fsm.Root) error {
 		state := describeModules(root, caller.Name)
+		if !first.GetHello().GetKnowsScopes() {
+			spoilScoped(state)
+		}
 		state.Fence = sent.GetFence()
 		// A new fence alone is no change, except for its epoch, which the node stores with its rows.
 		if proto.Equal(state, sent) && sent.GetFence().GetRestoreEpoch() == root.Meta().GetRestoreEpoch() {
@@ -74,17 +79,38 @@ func describeModules(root *fsm.Root, node string) *nodev1.DesiredModules {
 			CreateRevision: row.GetCreateRevision(),
 			Assigned:       exists || due || undecided,
 			CountsRound:    root.PendingCounts(name, node).GetRound(),
+			EndsAt:         root.EndOf(row),
 		}
 		if exists && instance.GetState() != deployer.ModuleInstanceState_INIT {
 			m.Assignment = &nodev1.ModuleAssignment{Generation: instance.GetGeneration()}
 			if instance.GetDesiredState() == deployer.ModuleState_DEPLOYED {
-				m.Assignment.Digest = instance.GetDigest()
+				m.Assignment.Digest, m.Assignment.Scope = instance.GetDigest(), instance.GetScope()
 			}
 		}
 		if rollout, waiting := root.PendingPreflight(name, node); waiting {
-			m.Preflight = &nodev1.Preflight{Rollout: rollout.GetId(), Digest: rollout.GetToDigest()}
+			m.Preflight = &nodev1.Preflight{Rollout: rollout.GetId(), Digest: rollout.GetToDigest(), Scope: rollout.GetScope()}
 		}
 		out.Modules[name] = m
 	}
+	for row := range root.Questions {
+		if slices.Contains(row.GetNodes(), node) {
+			out.Questions = append(out.Questions, &modulev1.Question{
+				Id: row.GetId(), Module: row.GetModule(), Params: row.GetParams(), Scope: row.GetScope(),
+			})
+		}
+	}
 	return out
+}
+
+// spoilScoped makes a node of the last release fail the bundles that have a scope, which it would ignore.
+func spoilScoped(state *nodev1.DesiredModules) {
+	const digest = "(withheld: upgrade this node to limit a module to a scope)"
+	for _, m := range state.GetModules() {
+		if m.GetAssignment().GetScope() != nil {
+			m.Assignment.Digest = digest
+		}
+		if m.GetPreflight().GetScope() != nil {
+			m.Preflight.Digest = digest
+		}
+	}
 }

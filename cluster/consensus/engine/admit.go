@@ -95,9 +95,9 @@ func needsPreview(cmd *commandv1.Command) bool {
 	return true
 }
 
-// isRelease reports whether cmd ends a session or removes an intercept.
+// isRelease reports whether cmd ends a session or a question, or removes an intercept.
 func isRelease(cmd *commandv1.Command) bool {
-	return cmd.GetDepart() != nil || cmd.GetRemoveIntercept() != nil
+	return cmd.GetDepart() != nil || cmd.GetRemoveIntercept() != nil || cmd.GetEndQuestion() != nil
 }
 
 // needsGrant reports whether only a caller with some grant may store cmd.

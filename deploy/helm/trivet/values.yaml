@@ -185,6 +185,9 @@ modules:
   # keys, every module must be signed with one of them. For example: --set-file
   # modules.trustedKeys.release=release.pub
   trustedKeys: {}
+  # Whether "trivet module watch" may run the built-in modules, which are unsigned, although
+  # modules.trustedKeys is set.
+  trustBuiltin: false
   # The maximum age and total size of the rows (the output of modules) that each node stores.
   # The limits also apply to rows that are waiting to be exported to PostgreSQL.
   retention:

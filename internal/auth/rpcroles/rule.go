@@ -48,7 +48,7 @@ const (
 	Changes Effect = iota
 	// Reads RPCs only return information.
 	Reads
-	// Measures RPCs run a trace or a profile that ends with the call.
+	// Measures RPCs run a trace, a profile or a question that ends with its caller.
 	Measures
 	// Authenticates RPCs let callers prove the identity that they already have, and give them no other.
 	Authenticates

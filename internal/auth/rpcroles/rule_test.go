@@ -19,7 +19,7 @@ import (
 // harmless matches the names of the RPCs that a reading role may call. It is a second opinion, so that a
 // wrong Effect in a table does not suffice to hand one of the others to such a role.
 var harmless = regexp.MustCompile(`^(Get[A-Z]\w*|List\w*|Watch\w*|Get|Version|Status|Digest|Diagnose|Describe|Scan|Logs|Check|` +
-	`CanConnectAmbassadorCloud|ServerReflectionInfo|Enroll|Renew|Reauthenticate|Trace|Record)$`)
+	`CanConnectAmbassadorCloud|ServerReflectionInfo|Enroll|Renew|Reauthenticate|Trace|Record|Ask|EndQuestion)$`)
 
 func TestReadingRolesOnlyRead(t *testing.T) {
 	for _, table := range []map[string]rpcroles.Rule{rpcroles.Server, rpcroles.Node} {

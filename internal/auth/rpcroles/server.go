@@ -148,6 +148,9 @@ var Server = map[string]Rule{
 	moduleSvc + "Watch":    {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole, Reads},
 	moduleSvc + "List":     {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole, Reads},
 
+	moduleSvc + "Ask":         {Observers, ScopeNamespace, Measures},
+	moduleSvc + "EndQuestion": {Observers, ScopeRole, Measures},
+
 	deployerSvc + "DeployModule":   {roles(pki.RoleNode), ScopeRole, Changes},
 	collectorSvc + "ReportProcess": {roles(pki.RoleNode), ScopeRole, Changes},
 	processSvc + "List":            {roles(pki.RoleOperator, pki.RoleViewer, pki.RoleServer), ScopeRole, Reads},

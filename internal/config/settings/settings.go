@@ -140,6 +140,8 @@ func Check(key string, value []byte) (err error) {
 		_, err = ParseAccessLease(value)
 	case key == KeyNodeExpiry:
 		_, err = ParseNodeExpiry(value)
+	case key == KeyQuestionLimit:
+		_, err = ParseQuestionLimit(value)
 	case IsLogLevel(key):
 		_, err = ParseLogLevel(value)
 	}

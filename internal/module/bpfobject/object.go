@@ -14,12 +14,14 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// Names that trivet.h declares.
+// Names that trivet.h and trivet/scope.h declare.
 const (
 	CountsMap          = "trivet_counts"
 	ShiftVariable      = "trivet_shift"
 	RowVariable        = "trivet_row"
 	GuestEventVariable = "trivet_guest_event"
+	SkippedMap         = "trivet_skipped"
+	ScopeVariable      = "trivet_has_scope"
 )
 
 // maxExpanded limits the total size of an object's sections in memory. The size of

@@ -255,7 +255,7 @@ func (r *resolver) usesHeader() bool { return r.spec.Maps[bpfobject.CountsMap] !
 
 func (r *resolver) mapNames() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.spec.Maps)), func(name string) bool {
-		return strings.HasPrefix(name, ".") || name == bpfobject.CountsMap
+		return strings.HasPrefix(name, ".") || name == bpfobject.CountsMap || name == bpfobject.SkippedMap
 	})
 }
 

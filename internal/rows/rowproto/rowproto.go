@@ -84,3 +84,11 @@ func DecodeConditions(conditions []*rowv1.Condition) []rowfilter.Condition {
 	}
 	return out
 }
+
+// Reasons with which a node ends the watch of a question.
+const (
+	// ReasonQuestionEnded means that the manager no longer lists the question. It gives the same reason for a renewal.
+	ReasonQuestionEnded = "QUESTION_ENDED"
+	// ReasonQuestionFailed means that the node has given the question up.
+	ReasonQuestionFailed = "QUESTION_FAILED"
+)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
@@ -45,7 +46,7 @@ func (prepared) isMessage() {}
 func (started) isMessage()  {}
 func (exited) isMessage()   {}
 
-// A version is a bundle that the manager has assigned.
+// A version is a bundle in a scope that the manager has assigned.
 type version struct {
 	req    *request          // the latest request for this bundle; receives its status
 	bundle *modbundle.Bundle // nil until prepared
@@ -53,7 +54,7 @@ type version struct {
 }
 
 func (v *version) matches(req *request) bool {
-	return v != nil && v.req.digest == req.digest
+	return v != nil && v.req.digest == req.digest && proto.Equal(v.req.scope, req.scope)
 }
 
 // A worker is one run of a version.
@@ -77,8 +78,9 @@ type moduleState struct {
 	applied string   // the digest of the latest bundle that ran; empty if undeployed
 	active  *version // has run, and is kept running until next is prepared
 	next    *version // is being prepared or started
-	// budgetErr is set if the bundle in applied exceeded its budget.
-	budgetErr error
+	// budgetErr is set if overBudget, whose bundle is in applied, exceeded its budget.
+	budgetErr  error
+	overBudget *version
 	// crashed is set if the latest incarnation has failed because its worker process did.
 	crashed bool
 }
@@ -144,7 +146,7 @@ func (m *moduleActor) handleRequest(req *request) {
 	switch {
 	case req.stops():
 		m.active, m.applied, m.budgetErr = nil, "", nil
-	case m.budgetErr != nil && req.digest == m.applied:
+	case m.budgetErr != nil && m.overBudget.matches(req):
 		// A resent assignment must not restart a bundle that has exceeded its budget.
 		req.report(m.budgetErr)
 	case m.active.matches(req):
@@ -213,7 +215,7 @@ func (m *moduleActor) handleExited(c *actor.Ctx[message], msg exited) error {
 	c.Logger().Warn("module failed", "bundle", req.digest, "err", err)
 	req.report(err)
 	if errs.Reason(msg.err) == instance.ReasonBudget {
-		m.applied, m.budgetErr = req.digest, err
+		m.applied, m.budgetErr, m.overBudget = req.digest, err, w.version
 	}
 	switch {
 	case w.version == m.next:
@@ -276,12 +278,12 @@ func (m *moduleActor) prepareNext(c *actor.Ctx[message]) {
 		ctx, cancel := context.WithCancelCause(context.WithoutCancel(step))
 		context.AfterFunc(wanted, func() { cancel(nil) })
 		defer context.AfterFunc(step, func() { cancel(context.Cause(step)) })()
-		bundle, err := m.agent.fetchBundle(ctx, req.digest)
+		bundle, err := m.agent.fetchBundle(ctx, req)
 		if err == nil && check {
-			err = m.agent.cfg.Check(ctx, bundle)
+			err = m.agent.cfg.Check(ctx, bundle, req.scope)
 		}
 		if err == nil && isUpgrade && m.agent.cfg.Prepare != nil {
-			err = m.agent.cfg.Prepare(ctx, bundle)
+			err = m.agent.cfg.Prepare(ctx, bundle, req.scope)
 		}
 		return prepared{version: next, bundle: bundle, err: err}
 	})
@@ -293,10 +295,11 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 	ctx, cancel := context.WithCancel(c.Context())
 	w := &worker{version: v, cancel: cancel}
 	m.worker = w
+	req := v.req // the actor replaces it when an assignment is sent again
 	c.GoUntilStopped("run", func(alive context.Context) message {
 		defer cancel()
 		defer actor.StepWhenDone(ctx, "end the module", stopTime)()
-		running, err := m.start(ctx, v)
+		running, err := m.start(ctx, req, v.bundle)
 		if err != nil {
 			return exited{err: err}
 		}
@@ -322,10 +325,13 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 	})
 }
 
-func (m *moduleActor) start(ctx context.Context, v *version) (Running, error) {
+func (m *moduleActor) start(ctx context.Context, req *request, b *modbundle.Bundle) (Running, error) {
 	ctx, end := actor.Step(ctx, "start the module")
 	defer end()
-	return m.agent.cfg.Start(ctx, v.bundle)
+	if req.job != nil {
+		return req.job.Start(ctx, b, nil)
+	}
+	return m.agent.cfg.Start(ctx, b, req.scope)
 }
 
 func stopModule(ctx context.Context, running Running) error {

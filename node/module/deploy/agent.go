@@ -16,6 +16,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	modulev1 "trivet/proto/trivet/module/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -35,8 +36,8 @@ type Running interface {
 	Stop() error
 }
 
-// A StartFunc starts a module. ctx applies only to startup.
-type StartFunc func(ctx context.Context, b *modbundle.Bundle) (Running, error)
+// A StartFunc starts a module in a scope, which is nil for all processes. ctx applies only to startup.
+type StartFunc func(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) (Running, error)
 
 // Config configures an [Agent]. Its functions are called concurrently.
 type Config struct {
@@ -50,9 +51,9 @@ type Config struct {
 	Exempt func(*modbundle.Bundle) bool
 	// Prepare, if set, does the slow part of the next Start of b, while the version that b replaces still
 	// runs. ctx lasts until that Start has returned or will not be called.
-	Prepare func(ctx context.Context, b *modbundle.Bundle) error
+	Prepare func(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) error
 	// Check runs a pre-flight check.
-	Check func(ctx context.Context, b *modbundle.Bundle) error
+	Check func(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) error
 	Start StartFunc
 	// OnDesiredState, if set, receives each state before any actor does. It runs on the stream's
 	// goroutine, and must not modify the state.
@@ -65,6 +66,7 @@ type Agent struct {
 	cfg   Config
 	group *actor.Group
 	fence *nodev1.Fence // of the latest state; only Serve uses it
+	ends  []*time.Timer // likewise
 
 	mu      sync.Mutex
 	modules map[string]*moduleState // guarded by mu; by request ID
@@ -81,6 +83,7 @@ func New(cfg Config) (*Agent, error) {
 
 // Close stops all modules and waits for them.
 func (a *Agent) Close() {
+	a.scheduleEnds(nil)
 	a.group.RequestStop()
 	<-a.group.Done()
 }
@@ -130,7 +133,7 @@ func (a *Agent) stopAllExcept(wanted map[string]bool) {
 	var stopped []string
 	a.mu.Lock()
 	for id, s := range a.modules {
-		if wanted[id] || s.latest.stops() {
+		if wanted[id] || s.latest.stops() || s.latest.job != nil {
 			continue
 		}
 		if !s.latest.check {
@@ -152,6 +155,9 @@ func (a *Agent) reportQuarantine(s *moduleState) {
 	switch {
 	case last.stops():
 		last.reportIfPending(nil) // the module has stopped with its actor
+		a.discardLocked(s)
+	case last.job != nil:
+		last.report(errActorFailed)
 		a.discardLocked(s)
 	case last.check, s.crashed:
 		// A check has no later use, and the manager retries a crashing module with a growing delay.
@@ -189,8 +195,11 @@ func (a *Agent) unregisterLocked(s *moduleState) {
 }
 
 // fetchBundle downloads a bundle and verifies its digest and signature.
-func (a *Agent) fetchBundle(ctx context.Context, assigned string) (*modbundle.Bundle, error) {
-	digest, err := modbundle.ParseDigest(assigned)
+func (a *Agent) fetchBundle(ctx context.Context, req *request) (*modbundle.Bundle, error) {
+	if req.job != nil {
+		return req.job.Load()
+	}
+	digest, err := modbundle.ParseDigest(req.digest)
 	if err != nil {
 		return nil, err
 	}

@@ -23,6 +23,7 @@ import (
 	"trivet/modules"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
+	modulev1 "trivet/proto/trivet/module/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/deploytest"
 	_ "trivet/test/kit/strict"
@@ -35,6 +36,7 @@ type fakeModule struct {
 	ctx     context.Context
 	exit    context.CancelCauseFunc
 	version string
+	scope   *modulev1.Scope
 }
 
 func (m *fakeModule) Done() <-chan struct{} { return m.ctx.Done() }
@@ -64,7 +66,9 @@ func withFixture(t *testing.T, test func(*fixture), trusted ...ed25519.PublicKey
 				raw, signature, err := f.Fetch(ctx, digest)
 				return raw, signature, errors.Join(err, f.injectFault(ctx, "fetch", raw))
 			},
-			Check: func(ctx context.Context, b *modbundle.Bundle) error { return f.injectFault(ctx, "check", b.Source) },
+			Check: func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) error {
+				return f.injectFault(ctx, "check", b.Source)
+			},
 			Start: f.start,
 		})
 		test(f)
@@ -93,11 +97,11 @@ func (f *fixture) injectFault(ctx context.Context, step string, manifest []byte)
 	return nil
 }
 
-func (f *fixture) start(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+func (f *fixture) start(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) (deploy.Running, error) {
 	if err := f.injectFault(ctx, "start", b.Source); err != nil {
 		return nil, err
 	}
-	m := &fakeModule{version: b.Manifest.Version}
+	m := &fakeModule{version: b.Manifest.Version, scope: scope}
 	m.ctx, m.exit = context.WithCancelCause(context.Background())
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -404,5 +408,30 @@ func TestQuarantinedModuleIsTriedAgain(t *testing.T) {
 		f.heal()
 		f.wantSuccess(f.Result(), "kept")
 		f.wantRunning("start-panics")
+	})
+}
+
+func TestChangeOfScopeRestartsModule(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.mustDeploy("m", "1")
+		scoped := f.assign("1")
+		scoped.Scope = &modulev1.Scope{Namespaces: []string{"shop"}}
+		f.send("m", scoped)
+		f.wantSuccess(f.Result(), "m")
+		f.wantRunning("1")
+		if all := f.modules(); len(all) != 2 || !slices.Equal(all[1].scope.GetNamespaces(), []string{"shop"}) {
+			f.t.Errorf("started %v, want a second run for shop", all)
+		}
+	})
+}
+
+func TestModuleEndsWithoutManager(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.Module("m").EndsAt = time.Now().Add(time.Hour).UnixNano()
+		f.mustDeploy("m", "1")
+		f.wantNoResponse()
+		f.wantRunning("1")
+		f.wantFailure(f.Result(), "m", "reached its end")
+		f.wantRunning()
 	})
 }

@@ -9,7 +9,7 @@
 //
 // # Actors
 //
-// Each module and each pre-flight check has its own actor, so a slow request
+// Each module, pre-flight check and [Job] has its own actor, so a slow request
 // delays no other module. A new request for a module replaces the previous one, so
 // requests never queue. Events and rows never pass through a mailbox.
 //

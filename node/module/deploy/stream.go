@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/stringsx"
 	"trivet/node/control"
+	modulev1 "trivet/proto/trivet/module/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -51,7 +52,7 @@ func (a *Agent) Serve(ctx context.Context, open func(context.Context) (Stream, e
 		return err
 	}
 	out := &outbox{reports: make(chan *nodev1.ModuleReport, maxBacklog), abort: cancel}
-	out.send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Hello{Hello: &nodev1.ModulesHello{Highest: a.fence}}})
+	out.send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Hello{Hello: &nodev1.ModulesHello{Highest: a.fence, KnowsScopes: true}}})
 	wg.Go(func() { out.sendLoop(ctx, stream) })
 	var previous *nodev1.DesiredModules
 	for {
@@ -79,7 +80,9 @@ func (a *Agent) apply(out *outbox, previous, desired *nodev1.DesiredModules) {
 		assignment := m.GetAssignment()
 		reassigned := assignment != nil && !proto.Equal(assignment, old.GetAssignment())
 		if reassigned {
-			a.dispatch(&request{out: out, id: name, digest: assignment.GetDigest(), generation: assignment.GetGeneration()})
+			a.dispatch(&request{
+				out: out, id: name, digest: assignment.GetDigest(), scope: assignment.GetScope(), generation: assignment.GetGeneration(),
+			})
 		}
 		if round := m.GetCountsRound(); round != 0 && (reassigned || round != old.GetCountsRound()) {
 			out.send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Counts{Counts: a.count(name, m)}})
@@ -87,11 +90,12 @@ func (a *Agent) apply(out *outbox, previous, desired *nodev1.DesiredModules) {
 		if check := m.GetPreflight(); check != nil {
 			wanted[check.GetRollout()] = true
 			if !proto.Equal(check, old.GetPreflight()) {
-				a.dispatch(&request{out: out, id: check.GetRollout(), digest: check.GetDigest(), check: true})
+				a.dispatch(&request{out: out, id: check.GetRollout(), digest: check.GetDigest(), scope: check.GetScope(), check: true})
 			}
 		}
 	}
 	a.stopAllExcept(wanted)
+	a.scheduleEnds(desired)
 }
 
 // An outbox holds the unsent reports of one stream.
@@ -123,13 +127,15 @@ func (o *outbox) sendLoop(ctx context.Context, stream Stream) {
 	}
 }
 
-// A request is the desired state of one actor: an assignment or a pre-flight check.
+// A request is the desired state of one actor: an assignment, a pre-flight check or a job.
 type request struct {
 	out        *outbox // nil if the manager expects no result
 	id         string  // the module's name or, for a check, the rollout's ID
 	digest     string  // the bundle, or "" to stop
+	scope      *modulev1.Scope
 	generation uint64
 	check      bool
+	job        *Job // nil unless the node has made the request itself
 
 	reported, superseded atomic.Bool
 }
@@ -140,6 +146,8 @@ func (r *request) stops() bool { return r.digest == "" }
 func (r *request) report(err error) {
 	r.reported.Store(true)
 	switch {
+	case r.job != nil:
+		r.job.Report(err)
 	case r.out == nil, r.superseded.Load():
 	case r.check:
 		result := &nodev1.PreflightResult{Rollout: r.id, Problem: describeProblem(err)}

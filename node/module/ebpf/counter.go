@@ -33,6 +33,9 @@ func (p *Probe) shareMaps() (err error) {
 	if m := p.collection.Maps["marks"]; m != nil && p.host != nil && p.manifest.Decoder != "" {
 		err = errors.Join(err, p.host.ShareMarks(m.FD()))
 	}
+	if m := p.collection.Maps[bpfobject.SkippedMap]; m != nil && p.host != nil && m.MaxEntries() == maxSkipped {
+		err = errors.Join(err, p.host.ShareSkips(m.FD()))
+	}
 	return err
 }
 

@@ -34,6 +34,8 @@ type Host interface {
 	ShareCounter(fd int) error
 	// ShareMarks passes the map for [OpenMarks].
 	ShareMarks(fd int) error
+	// ShareSkips passes the map for [OpenSkips].
+	ShareSkips(fd int) error
 	// Attach passes a uprobe or a network program for the host to attach until the result
 	// is closed. Their targets come and go, and a packet socket would let its owner send.
 	Attach(decl modbundle.Program, fd int) (io.Closer, error)
@@ -49,6 +51,8 @@ type Loader struct {
 	Limits modpolicy.Limits
 	// Host is required for modules with uprobes.
 	Host Host
+	// Scoped lets the Host tell the programs which processes to skip.
+	Scoped bool
 
 	// types caches the kernel's BTF, which is slow to parse.
 	types *btf.Cache
@@ -71,6 +75,9 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	spec, err := bpfobject.Parse(object)
 	if err == nil {
 		err = configure(spec, b.Manifest)
+	}
+	if err == nil && l.Scoped {
+		err = enableSkips(spec)
 	}
 	if err != nil {
 		return nil, badBundle(err)

@@ -22,6 +22,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
+	modulev1 "trivet/proto/trivet/module/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset"
 	"trivet/test/kit/bpftest"
@@ -56,8 +57,10 @@ func TestBadModules(t *testing.T) {
 	}
 	m := deploytest.Connect(t, deploy.Config{
 		Trusted: []ed25519.PublicKey{public},
-		Check:   func(ctx context.Context, b *modbundle.Bundle) error { return h.Check(ctx, b, Filter{}) },
-		Start: func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+		Check: func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) error {
+			return h.Check(ctx, b, Filter{})
+		},
+		Start: func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) (deploy.Running, error) {
 			w, err := h.Start(ctx, b, Filter{}, func(rowset.Block) {
 				if b.Manifest.Name == "good" {
 					select {

@@ -47,6 +47,7 @@ type broker struct {
 	sealed  atomic.Bool
 	counter atomic.Pointer[ebpf.Counter] // closed by the Worker
 	marks   atomic.Pointer[ebpf.Marks]   // likewise
+	skips   atomic.Pointer[ebpf.Skips]   // likewise
 	uprobes atomic.Pointer[uprobe.Set]
 
 	mu    sync.Mutex
@@ -80,7 +81,7 @@ func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, error) {
 	var req call
 	err := json.Unmarshal(body, &req)
-	needsFD := req.Op == opCounter || req.Op == opMarks || req.Op == opUprobe || req.Op == opNetwork || req.Op == opIterate
+	needsFD := slices.Contains([]operation{opCounter, opMarks, opSkips, opUprobe, opNetwork, opIterate}, req.Op)
 	if err != nil || !b.permits(req) || (fd != noFD) != needsFD {
 		closeFD(fd)
 		return nil, fmt.Errorf("host refuses the call %.100q", body)
@@ -94,6 +95,11 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		var marks *ebpf.Marks
 		if marks, err = ebpf.OpenMarks(fd); err == nil {
 			b.marks.Store(marks)
+		}
+	case opSkips:
+		var skips *ebpf.Skips
+		if skips, err = ebpf.OpenSkips(fd); err == nil {
+			b.skips.Store(skips)
 		}
 	case opUprobe:
 		p := uprobe.NewProbe(b.manifest, b.manifest.Programs[req.Program])
@@ -151,6 +157,8 @@ func (b *broker) permits(req call) bool {
 		return setup && b.counter.Load() == nil
 	case opMarks:
 		return setup && b.manifest.Decoder != "" && b.marks.Load() == nil
+	case opSkips:
+		return setup && b.skips.Load() == nil
 	case opUprobe:
 		return mayAttach && programs[req.Program].IsUprobe()
 	case opNetwork:

@@ -35,6 +35,8 @@ type operation string
 const (
 	// opCounter passes the counter map, and opMarks the map of a decoder's marks.
 	opCounter, opMarks operation = "counter", "marks"
+	// opSkips passes the map of the processes that the programs skip.
+	opSkips operation = "skips"
 	// opUprobe passes a uprobe program.
 	opUprobe operation = "uprobe"
 	// opNetwork passes a network program, which the host attaches at once.
@@ -140,6 +142,9 @@ func (c *controlClient) ShareCounter(fd int) error { return c.send(call{Op: opCo
 
 // ShareMarks implements ebpf.Host.
 func (c *controlClient) ShareMarks(fd int) error { return c.send(call{Op: opMarks}, fd) }
+
+// ShareSkips implements ebpf.Host.
+func (c *controlClient) ShareSkips(fd int) error { return c.send(call{Op: opSkips}, fd) }
 
 // Attach implements ebpf.Host.
 func (c *controlClient) Attach(decl modbundle.Program, fd int) (io.Closer, error) {

@@ -73,6 +73,8 @@ type Filter struct {
 	// Includes and Strict are as in [instance.Config]. Of those in Prepare and Start, the latter's is called.
 	Includes func(cgroup uint64, pid uint32) bool
 	Strict   bool
+	// Scoped enables [Worker.Skip].
+	Scoped bool
 }
 
 // A Host starts worker processes. It is safe for concurrent use.
@@ -191,7 +193,7 @@ func (h *Host) startModule(
 		return nil, context.Cause(ctx)
 	}
 	request, err := encodeRequest(kind, b, settings{
-		Limits: h.cfg.Limits, CacheDir: h.cache.find(b.Guest()), Filtered: f.Includes != nil, Strict: f.Strict,
+		Limits: h.cfg.Limits, CacheDir: h.cache.find(b.Guest()), Filtered: f.Includes != nil, Strict: f.Strict, Scoped: f.Scoped,
 	})
 	if err != nil {
 		return nil, err

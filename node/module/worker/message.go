@@ -49,8 +49,8 @@ const (
 type settings struct {
 	Limits   modpolicy.Limits
 	CacheDir string
-	// Filtered makes the worker ask for opIncludes. Strict is as in [Filter].
-	Filtered, Strict bool
+	// Filtered makes the worker ask for opIncludes. The others are as in [Filter].
+	Filtered, Strict, Scoped bool
 }
 
 // A header precedes every message.

@@ -102,7 +102,7 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 	}
 	client := &controlClient{conn: control, programs: b.Manifest.Programs}
 	loader := ebpf.NewLoader()
-	loader.Host, loader.Limits = client, s.Limits
+	loader.Host, loader.Limits, loader.Scoped = client, s.Limits, s.Scoped
 	table := symbols.NewTable(client.openFile, p.sendWarning)
 	defer table.Close()
 	cfg := instance.Config{

@@ -180,6 +180,13 @@ func (w *Worker) SetForeign(pid uint32, foreign bool) {
 	}
 }
 
+// Skip is [ebpf.Skips.Set]. It needs [Filter.Scoped], and programs that include trivet/scope.h.
+func (w *Worker) Skip(list func() map[ebpf.Subject]bool) {
+	if skips := w.broker.skips.Load(); skips != nil {
+		skips.Set(list)
+	}
+}
+
 func (w *Worker) refreshCountersLocked() {
 	var counts ebpf.Counts
 	if counter := w.broker.counter.Load(); counter != nil {
@@ -225,6 +232,9 @@ func (w *Worker) serve(ctx context.Context, request []byte) {
 	w.conn.Close()
 	w.control.Close()
 	broker.Wait()
+	if skips := w.broker.skips.Load(); skips != nil {
+		skips.Close()
+	}
 	w.finish(cleanExit, waitErr)
 }
 

@@ -22,6 +22,7 @@ var containerID = regexp.MustCompile(`[0-9a-f]{64}`)
 // A group is a cgroup.
 type group struct {
 	tasks.Cgroup
+	id     uint64 // 0 in a stand-in
 	parent *group
 	seen   time.Time
 	// owner is provisional until the group is settled.
@@ -102,7 +103,7 @@ func (c *cgroups) addChain(id uint64, at time.Duration, levels int) *group {
 	if !ok {
 		return unknownGroup
 	}
-	g := &group{Cgroup: described, seen: time.Now().Add(at - tasks.Now()), owner: host, settled: true}
+	g := &group{Cgroup: described, id: id, seen: time.Now().Add(at - tasks.Now()), owner: host, settled: true}
 	if g.Parent != 0 {
 		g.parent = c.addChain(g.Parent, at, levels-1)
 		if g.parent == nil || g.parent == unknownGroup {

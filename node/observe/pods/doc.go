@@ -21,6 +21,8 @@
 // foreign if the node has no process in it. Where there may be foreign processes, a row is
 // kept only if its process, cgroup or network namespace is known to be the node's.
 //
+// A module with a [Scope] also loses the rows that are not known to be of a pod in it.
+//
 // # Ordering
 //
 // The kernel reports a task before it runs, so draining those reports before each block

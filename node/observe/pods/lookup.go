@@ -25,6 +25,7 @@ const readLag = 5 * time.Second
 // A Lookup annotates the rows of one module. Calls of Annotate must not overlap.
 type Lookup struct {
 	resolver *Resolver
+	scope    Scope
 	columns  rowset.Columns
 	// pid, cgroup and network are column positions, or -1.
 	pid, cgroup, network int
@@ -36,23 +37,25 @@ type Lookup struct {
 	watcher atomic.Pointer[watcher]
 	err     error
 	gaps    [gapKinds]atomic.Uint64
-	foreign atomic.Uint64
-	data    []byte
+	// foreign and excluded count the omitted rows: those of other nodes, and the others outside the scope.
+	foreign, excluded atomic.Uint64
+	data              []byte
 }
 
 // Open returns a Lookup for the rows of a module. Call it before the module starts, and
-// close the result. It fails if foreign rows could not be told from the node's. Other
+// close the result. It fails if the rows to omit could not be told from the others. Other
 // failures appear in [Lookup.Warnings].
-func (r *Resolver) Open(m *modbundle.Manifest) (*Lookup, error) {
+func (r *Resolver) Open(m *modbundle.Manifest, scope Scope) (*Lookup, error) {
 	lag := readLag
 	if m.Poll != nil {
 		lag += m.Poll.Interval()
 	}
 	l := r.open(m.Schema(), lag)
-	switch {
-	case l.err != nil && r.sharesKernel():
+	l.scope = scope
+	switch isAnonymous := max(l.pid, l.cgroup, l.network) < 0; {
+	case l.err != nil && (r.sharesKernel() || scope != nil):
 		return nil, errUntracked(l.err)
-	case l.unfiltered && r.cfg.WorkloadsOnly:
+	case l.unfiltered && r.cfg.WorkloadsOnly, isAnonymous && scope != nil:
 		return nil, errs.Errorf(codes.FailedPrecondition, "the table %s cannot be limited to workloads, because its rows name no process", m.Name).
 			WithHint("add a pid, cgroup or %s column, or let the module record the whole machine", NetworkColumn)
 	}
@@ -83,13 +86,15 @@ func (r *Resolver) open(columns rowset.Columns, lag time.Duration) *Lookup {
 	return l
 }
 
-// Annotate returns the valid block b with four more columns, and without the foreign rows. The
-// next call overwrites the result. Annotate may wait a few seconds for the names of a new container.
+// Annotate returns the valid block b with four more columns, and without the rows that are foreign or
+// outside the scope. The next call overwrites the result. Annotate may wait a few seconds for the names of a new container.
 func (l *Lookup) Annotate(b rowset.Block) rowset.Block {
 	var gaps [gapKinds]int
-	kept := b.Len
+	kept, excluded := b.Len, 0
 	if w := l.watcher.Load(); w != nil {
-		kept, gaps = l.appendNames(w, b)
+		kept, excluded, gaps = l.appendNames(w, b)
+	} else if l.scope != nil {
+		kept, excluded, l.data = 0, b.Len, l.data[:0] // the node knows no pods
 	} else {
 		l.data = l.data[:0]
 		for _, raw := range b.Select() {
@@ -103,12 +108,14 @@ func (l *Lookup) Annotate(b rowset.Block) rowset.Block {
 		l.gaps[g].Add(uint64(gaps[g]))
 		l.resolver.metrics.unattributed[g].Add(float64(gaps[g]))
 	}
-	l.foreign.Add(uint64(b.Len - kept))
+	l.foreign.Add(uint64(b.Len - kept - excluded))
+	l.excluded.Add(uint64(excluded))
 	return rowset.Block{Columns: l.columns, Len: kept, Data: l.data}
 }
 
-// appendNames fills l.data with the node's own rows. It counts those, and all rows by gap.
-func (l *Lookup) appendNames(w *watcher, b rowset.Block) (kept int, gaps [gapKinds]int) {
+// appendNames fills l.data with the node's own rows in the scope. It counts those, the ones outside
+// the scope, and all rows by gap.
+func (l *Lookup) appendNames(w *watcher, b rowset.Block) (kept, excluded int, gaps [gapKinds]int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.drainLocked()
@@ -136,6 +143,10 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (kept int, gaps [gapKin
 		if !own {
 			continue
 		}
+		if !l.scope.includes(o) {
+			excluded++
+			continue
+		}
 		values := o.values
 		if byNetwork {
 			names := o.names
@@ -146,7 +157,7 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (kept int, gaps [gapKin
 		data = append(append(data, raw...), values...)
 	}
 	l.data = data
-	return kept, gaps
+	return kept, excluded, gaps
 }
 
 // awaitOwnerLocked is like index.find, but waits for the names of a new container.
@@ -202,8 +213,8 @@ func (l *Lookup) readIDs(row []rowset.Value) (cgroup uint64, tid uint32) {
 // Unnamed returns the number of rows so far that lack names which they may have.
 func (l *Lookup) Unnamed() uint64 { return l.gaps[gapContainer].Load() + l.gaps[gapWorkload].Load() }
 
-// Foreign returns the number of rows that Annotate has omitted so far.
-func (l *Lookup) Foreign() uint64 { return l.foreign.Load() }
+// Omitted returns the number of rows that Annotate has omitted so far.
+func (l *Lookup) Omitted() uint64 { return l.foreign.Load() + l.excluded.Load() }
 
 // Problems describes why new rows may lack names.
 func (l *Lookup) Problems() (warnings []string) {
@@ -236,7 +247,7 @@ func (l *Lookup) Problems() (warnings []string) {
 // Warnings returns the Problems, and counts the rows that are omitted or lack names.
 func (l *Lookup) Warnings() []string {
 	warnings := l.Problems()
-	if n := l.Foreign(); n > 0 && l.pid < 0 {
+	if n := l.foreign.Load(); n > 0 && l.pid < 0 {
 		warnings = append(warnings,
 			fmt.Sprintf("rows discarded because they are not known to be this node's: %d; a column of type trivet_pid would tell", n))
 	} else if n > 0 {

@@ -10,10 +10,12 @@ import (
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
 
 	"trivet/node/observe/pods/tasks"
 	"trivet/node/workload/containerd"
 	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/proto/trivet/node/v1/nodesvc"
 )
 
 // Config configures a Resolver. All fields are optional. Without Containerd and
@@ -28,6 +30,14 @@ type Config struct {
 	// ListOwners asks the manager for the workloads of the node's Kubernetes pods.
 	ListOwners func(context.Context) ([]*nodev1.PodOwner, error)
 	Registry   prometheus.Registerer
+}
+
+// AskServers returns a function for [Config.ListOwners].
+func AskServers(servers grpc.ClientConnInterface) func(context.Context) ([]*nodev1.PodOwner, error) {
+	return func(ctx context.Context) ([]*nodev1.PodOwner, error) {
+		resp, err := nodesvc.NewNodeControlClient(servers).ListPodOwners(ctx, new(nodev1.ListPodOwnersRequest))
+		return resp.GetPods(), err
+	}
 }
 
 // FindRuntime returns the settings for this machine's container runtime, or nil if there

@@ -5,6 +5,7 @@ package pods
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -70,9 +71,9 @@ type containerKey struct {
 	static   containerd.Names
 }
 
-// RecordUsage reads the cgroups of all containers every five seconds until done is closed. It calls
+// RecordUsage reads the cgroups of the containers in scope every five seconds until done is closed. It calls
 // report with their rows, which may be none, and the reason why some are missing, or nil.
-func (r *Resolver) RecordUsage(done <-chan struct{}, columns rowset.Columns, report func(rowset.Block, error)) {
+func (r *Resolver) RecordUsage(done <-chan struct{}, scope Scope, columns rowset.Columns, report func(rowset.Block, error)) {
 	w, err := r.acquireWatcher()
 	if err != nil {
 		report(rowset.Block{}, err)
@@ -83,7 +84,9 @@ func (r *Resolver) RecordUsage(done <-chan struct{}, columns rowset.Columns, rep
 	defer ticker.Stop()
 	recorder := usageRecorder{columns: columns, listed: tasks.Now()}
 	for {
-		report(recorder.read(w.listContainers()))
+		containers, processes := w.listContainers()
+		maps.DeleteFunc(containers, func(_ containerKey, c *container) bool { return !scope.includes(&c.owner) })
+		report(recorder.read(containers, processes))
 		select {
 		case <-ticker.C:
 		case <-done:

@@ -5,10 +5,12 @@ package rowapi
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/internal/auth/view"
+	"trivet/internal/module/modscope"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
 	"trivet/node/observe/store"
@@ -28,7 +30,7 @@ func (c *call) findGaps(req selection, period store.Range) (gaps []*rowv1.Gap) {
 			return err == nil && !accept(rowset.Value{Bytes: []byte(name), Valid: name != ""})
 		})
 	}
-	for _, g := range c.cfg.Store.Gaps(req.GetModule(), period) {
+	for _, g := range c.listGaps(req.GetModule(), conditions, period) {
 		selected := selects(rowset.ColumnNamespace, g.Namespace) &&
 			(coversNamespace(g) || selects(rowset.ColumnWorkload, g.Workload)) &&
 			c.mayObserveGap(g)
@@ -47,6 +49,30 @@ func encodeGap(g store.Gap) *rowv1.Gap {
 		Namespace: g.Namespace,
 		Workload:  g.Workload,
 	}
+}
+
+// listGaps returns the gaps of a table. A module's scope is one, unless the conditions stay within it.
+func (c *call) listGaps(table string, conditions []rowset.Condition, period store.Range) []store.Gap {
+	if c.question != nil {
+		return c.question.Gaps(period)
+	}
+	module := rowset.ModuleOf(table)
+	gaps, last := c.cfg.Store.Gaps(table, period), c.cfg.Runs.latest(module)
+	cause := store.ScopeCause(modscope.Describe(last.scope))
+	_, running, _ := c.cfg.Runs.Status(module)
+	switch {
+	case last.scope == nil:
+	case modscope.Includes(last.scope, rowfilter.Required(conditions, rowset.ColumnNamespace), rowfilter.Required(conditions, rowset.ColumnWorkload)):
+		gaps = slices.DeleteFunc(gaps, func(g store.Gap) bool { return g.Cause == cause })
+	case running && (period.Until.IsZero() || period.Until.After(last.began)):
+		gaps = append(gaps, store.Gap{Cause: cause, From: last.began, To: time.Now()})
+	}
+	for i, g := range gaps {
+		if c.observer != nil && g.Cause.IsScope() {
+			gaps[i].Cause = store.CauseScope // the scope may name other namespaces
+		}
+	}
+	return gaps
 }
 
 // coversNamespace reports whether g may have held rows of any workload of its namespace. A gap without a

@@ -131,7 +131,7 @@ func TestScanWaitsForStalledClients(t *testing.T) {
 	f.Start("m", "")
 	f.Store.RecordGap("m", store.Gap{From: time.Now(), To: time.Now()}) // makes every scan send
 	synctest.Test(t, func(t *testing.T) {
-		service := rowapi.New(rowapi.Config{Store: f.Store, Logger: slog.New(slog.DiscardHandler)})
+		service := rowapi.New(rowapi.Config{Store: f.Store, Runs: &f.Runs, Logger: slog.New(slog.DiscardHandler)})
 		scan := func(send func(context.Context, *rowv1.ScanResponse) error) error {
 			ctx, cancel := context.WithCancel(peer.NewContext(t.Context(), new(peer.Peer)))
 			defer cancel() // as gRPC does when a handler returns

@@ -13,6 +13,7 @@ import (
 	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
+	"trivet/node/module/question"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
@@ -86,6 +87,8 @@ type call struct {
 	observer *observer
 	// isOperator is set for the one role that may read command lines.
 	isOperator bool
+	// question, if set, replaces the deployed module.
+	question *question.Question
 	// release must be called when the RPC has ended.
 	release func()
 }
@@ -194,7 +197,7 @@ func namedValues(conditions []*rowv1.Condition, column string) (values []string)
 
 // hides reports whether the module must look like an unknown one to the caller.
 func (c *call) hides(module string) bool {
-	return c.observer != nil && !c.cfg.Runs.latest(rowset.ModuleOf(module)).observable
+	return c.observer != nil && c.question == nil && !c.cfg.Runs.latest(rowset.ModuleOf(module)).observable
 }
 
 // readState returns the part of a module's state that concerns its rows and that the caller may see.
@@ -209,10 +212,15 @@ func (c *call) readState(name string) *rowv1.ModuleState {
 	if run, ok := last.current.(interface{ Limitations() []string }); ok && running {
 		state.Warnings = cleanTexts(run.Limitations())
 	}
+	return c.redact(state)
+}
+
+// redact removes the texts that the caller may not see from state.
+func (c *call) redact(state *rowv1.ModuleState) *rowv1.ModuleState {
 	if c.observer == nil {
 		return state
 	}
-	if failure != nil {
+	if state.GetError() != "" && c.question == nil {
 		state.Error = textFailed
 	}
 	for i, text := range state.GetWarnings() {

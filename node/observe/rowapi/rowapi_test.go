@@ -25,6 +25,7 @@ import (
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
 	"trivet/node/observe/store"
+	modulev1 "trivet/proto/trivet/module/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/kit/fakemanager"
@@ -130,8 +131,10 @@ func TestWatchReportsStateAndLosses(t *testing.T) {
 	if missed == 0 || rows+missed != total || gaps != 1 {
 		t.Errorf("got %d rows, %d missed and %d gaps", rows, missed, gaps)
 	}
-	start := f.Runs.Track(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return nil, errors.New("bad \xff") })
-	_, _ = start(t.Context(), &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: "m"}})
+	start := f.Runs.Track(func(context.Context, *modbundle.Bundle, *modulev1.Scope) (deploy.Running, error) {
+		return nil, errors.New("bad \xff")
+	})
+	_, _ = start(t.Context(), &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: "m"}}, nil)
 	wait.Until(t, "the watch reports the failure", func() bool { return next().GetState().GetError() == "bad \uFFFD" })
 }
 

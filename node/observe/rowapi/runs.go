@@ -7,11 +7,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
 	"trivet/node/module/worker"
+	modulev1 "trivet/proto/trivet/module/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -38,6 +40,8 @@ type run struct {
 	// version, observable and ignoresTLS come from the manifest.
 	version                string
 	observable, ignoresTLS bool
+	scope                  *modulev1.Scope
+	began                  time.Time
 	// previous is the sum of the counters of earlier runs.
 	previous instance.Counters
 	// earlierError and earlierLog are the results of output for the run before.
@@ -47,8 +51,8 @@ type run struct {
 
 // Track wraps start so that r records the outcome of every call that is not canceled.
 func (r *Runs) Track(start deploy.StartFunc) deploy.StartFunc {
-	return func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
-		current, err := start(ctx, b)
+	return func(ctx context.Context, b *modbundle.Bundle, scope *modulev1.Scope) (deploy.Running, error) {
+		current, err := start(ctx, b, scope)
 		if err != nil && ctx.Err() != nil {
 			return nil, err
 		}
@@ -65,6 +69,8 @@ func (r *Runs) Track(start deploy.StartFunc) deploy.StartFunc {
 			version:    m.Version,
 			observable: m.Observable,
 			ignoresTLS: m.IgnoresTLS(),
+			scope:      scope,
+			began:      time.Now(),
 			previous:   old.counters(),
 		}
 		last.earlierError, last.earlierLog = old.output()

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
 	"trivet/internal/rpc/recovery"
+	"trivet/node/module/question"
 	"trivet/node/observe/counts"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
@@ -45,12 +46,13 @@ const (
 // Config holds the dependencies of a [Service].
 type Config struct {
 	// Router provides live rows. Store and Counts must be among its sinks.
-	Router   *sink.Router
-	Store    *store.Store
-	Counts   *counts.Sink
-	Runs     *Runs
-	HoldView HoldViewFunc
-	Record   RecordFunc
+	Router    *sink.Router
+	Store     *store.Store
+	Counts    *counts.Sink
+	Runs      *Runs
+	Questions *question.Board
+	HoldView  HoldViewFunc
+	Record    RecordFunc
 	// Refusal, if not nil, says why the node runs no modules. It answers every read of rows.
 	// RecordRefusal does the same for profiles.
 	Refusal, RecordRefusal error

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
+	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
@@ -45,7 +46,24 @@ func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[
 	}
 	w := &watch{call: c, req: req, filter: filter, send: out.Send, began: time.Now(), shown: make(map[subject]bool)}
 	w.subjects = rowfilter.New(rowproto.DecodeConditions(req.GetConditions()), []string{rowset.ColumnNamespace, rowset.ColumnWorkload})
-	return errs.Status(w.run(ctx))
+	if req.GetQuestion() != "" {
+		return errs.Status(w.runQuestion(ctx))
+	}
+	return errs.Status(w.run(ctx, s.cfg.Router, func() <-chan struct{} { return nil }))
+}
+
+// runQuestion streams the rows of a question. Any reader may, because each sees only its own view.
+func (w *watch) runQuestion(ctx context.Context) error {
+	q, release, err := w.cfg.Questions.Open(ctx, w.req.GetQuestion())
+	if err != nil {
+		return err
+	}
+	defer release()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(q.Context(), func() { cancel(context.Cause(q.Context())) })()
+	w.question = q
+	return w.run(ctx, q.Router, q.Changed)
 }
 
 // watch holds the state of one Watch call.
@@ -90,17 +108,22 @@ func (w *watch) recordShown(visible rowset.Block) error {
 	return nil
 }
 
-func (w *watch) run(ctx context.Context) error {
-	rows := w.cfg.Router.Subscribe(w.req.GetModule())
+// run streams the rows from router. changed returns a channel that is closed when the state should be sent early.
+func (w *watch) run(ctx context.Context, router *sink.Router, changed func() <-chan struct{}) error {
+	rows := router.Subscribe(w.req.GetModule())
 	defer rows.Close()
 	tick := time.NewTicker(statusInterval)
 	defer tick.Stop()
+	stale := changed()
 	err := w.sendStatus()
 	for err == nil {
 		select {
 		case <-rows.Ready():
 			blocks, missed := rows.Drain()
 			err = w.sendBlocks(blocks, missed)
+		case <-stale:
+			stale = changed()
+			err = w.sendStatus()
 		case <-tick.C:
 			err = w.sendStatus()
 		case <-ctx.Done():
@@ -110,21 +133,37 @@ func (w *watch) run(ctx context.Context) error {
 	return err
 }
 
+// currentState returns nil while the module of a question starts.
+func (w *watch) currentState() *rowv1.ModuleState {
+	if w.question == nil {
+		return w.readState(w.req.GetModule())
+	}
+	running, limitations, failure := w.question.State()
+	if !running && failure == nil {
+		return nil
+	}
+	return w.redact(&rowv1.ModuleState{Running: running, Error: errorText(failure), Warnings: cleanTexts(limitations)})
+}
+
 // sendStatus reports a change of the state, and the gaps that have begun. It fails if the caller has
 // lost what it watches.
 func (w *watch) sendStatus() error {
 	if err := w.checkAccess(); err != nil {
 		return err
 	}
+	if w.question != nil && !w.question.MayHaveTable(w.req.GetModule()) {
+		return errs.Errorf(codes.InvalidArgument, "module %s has no table %s", rowset.ModuleOf(w.req.GetModule()), w.req.GetModule())
+	}
 	module, resp := w.req.GetModule(), new(rowv1.WatchResponse)
-	if state := w.readState(module); !proto.Equal(state, w.state) {
+	if state := w.currentState(); state != nil && !proto.Equal(state, w.state) {
 		resp.State, w.state = state, state
 	}
 	gaps := w.findGaps(w.req, store.Range{Since: w.began})
 	for _, g := range gaps {
 		g.EndTime = nil // a gap that only grows is not new
 		known := slices.ContainsFunc(w.gaps, func(old *rowv1.Gap) bool { return proto.Equal(old, g) })
-		if !known && !w.hides(module) && slices.Contains(liveCauses, store.Cause(g.GetCause())) {
+		cause := store.Cause(g.GetCause())
+		if !known && !w.hides(module) && (slices.Contains(liveCauses, cause) || cause.IsScope()) {
 			resp.Gaps = append(resp.Gaps, g)
 		}
 	}
@@ -155,11 +194,17 @@ func (w *watch) sendRows(b rowset.Block) error {
 	if visible.Columns == nil {
 		return nil
 	}
+	announcesColumns := b.Len == 0
+	if announcesColumns && w.question != nil {
+		// The caller had no table to check its request against.
+		if err := w.filter.Check(visible.Columns); err != nil {
+			return err
+		}
+	}
 	if err := w.recordShown(visible); err != nil {
 		return err
 	}
 	selected, err := w.filter.Apply(visible)
-	announcesColumns := b.Len == 0
 	if err != nil || (selected.Len == 0 && !announcesColumns) {
 		return err
 	}

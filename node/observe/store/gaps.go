@@ -2,6 +2,7 @@ package store
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"trivet/internal/sys/fsutil"
@@ -19,6 +20,15 @@ const (
 	CauseUnnamed Cause = "the node could not find out their pods"
 	CauseJoined  Cause = "a program had just started, and the node had not found it yet"
 )
+
+// CauseScope begins the result of [ScopeCause].
+const CauseScope Cause = "the module recorded only some workloads"
+
+// ScopeCause returns the cause for the rows outside a module's scope, which it describes.
+func ScopeCause(scope string) Cause { return CauseScope + Cause(" ("+scope+")") }
+
+// IsScope reports whether c is from [ScopeCause].
+func (c Cause) IsScope() bool { return strings.HasPrefix(string(c), string(CauseScope)) }
 
 // Causes of rows that the store has lost.
 const (

@@ -12,6 +12,7 @@ var Actors = []Actor{
 	{"server", "node"},
 	{"server", "intercept"},
 	{"server", "module"},
+	{"server", "question"},
 	{"traffic", "forwarder"},
 	{"traffic", "reconciler"},
 	{"traffic", "agent"},

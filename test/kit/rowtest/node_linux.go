@@ -23,6 +23,7 @@ import (
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/rowset"
@@ -165,9 +166,9 @@ func (n *Node) start(name string, columns rowset.Columns) *Module {
 	}
 	m.table = n.router.Open(sink.Schema{Module: name, Columns: m.columns})
 	n.tables[name] = m.table
-	start := n.Runs.Track(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return m, nil })
+	start := n.Runs.Track(func(context.Context, *modbundle.Bundle, *modulev1.Scope) (deploy.Running, error) { return m, nil })
 	bundle := &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: name, Observable: columns[0].Observable}}
-	if _, err := start(context.Background(), bundle); err != nil {
+	if _, err := start(context.Background(), bundle, nil); err != nil {
 		n.t.Fatal(err)
 	}
 	return m

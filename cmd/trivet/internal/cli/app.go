@@ -47,7 +47,9 @@ type App struct {
 	roles       []client.Role // that the command can use
 	clusterArgs []string      // see SuggestCluster
 	completing  bool          // the shell is asking for completions
-	isReadOnly  bool
+	// hasNamespaceFlag is the result of [App.HasNamespaceFlag].
+	hasNamespaceFlag bool
+	isReadOnly       bool
 }
 
 // GlobalFlags holds the flags common to all commands.

@@ -80,17 +80,16 @@ func (v ruledValue) Set(text string) error {
 // namespaceHints says, for the commands that concern no namespace, what does narrow them. It also
 // applies to subcommands, other than those that have the flag --workload.
 var namespaceHints = map[string]string{
-	"admin":         "leave it out; --manager-namespace names the namespace of trivet's servers",
-	"admin policy":  "'trivet admin policy set' takes --namespaces",
-	"context":       "'trivet login -n NAMESPACE' sets the namespace of a context",
-	"debug":         "leave it out; the command concerns a whole node",
-	"demo":          "leave it out",
-	"dev":           "leave it out",
-	"doctor":        "leave it out; --manager-namespace names the namespace of trivet's servers",
-	"module":        "leave it out; a module belongs to the whole cluster",
-	"module deploy": "a deployed module records all namespaces; to see only one, use 'trivet module watch' with -n",
-	"node":          "leave it out",
-	"server":        "leave it out",
+	"admin":        "leave it out; --manager-namespace names the namespace of trivet's servers",
+	"admin policy": "'trivet admin policy set' takes --namespaces",
+	"context":      "'trivet login -n NAMESPACE' sets the namespace of a context",
+	"debug":        "leave it out; the command concerns a whole node",
+	"demo":         "leave it out",
+	"dev":          "leave it out",
+	"doctor":       "leave it out; --manager-namespace names the namespace of trivet's servers",
+	"module":       "leave it out; a module belongs to the whole cluster",
+	"node":         "leave it out",
+	"server":       "leave it out",
 }
 
 // refuseNamespace rejects -n on a command that it would not narrow. It must precede

@@ -43,6 +43,7 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 	CompleteFlag(root, "namespace", a.completeNamespaces())
 	CompleteFlag(root, "output", CompleteValues("table", "wide", "json", "yaml", "jsonl"))
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		a.hasNamespaceFlag = cmd.Root().PersistentFlags().Changed("namespace")
 		if err := cmp.Or(refuseNamespace(cmd), a.applyEnvironment(cmd.Root().PersistentFlags())); err != nil {
 			return err
 		}

@@ -95,16 +95,14 @@ func suggestName(err *errs.Error, name string, workloads []*operatorv1.Workload)
 
 // CheckAllNamespaces rejects --namespace if all, the value of --all-namespaces, is set.
 func (a *App) CheckAllNamespaces(all bool) error {
-	if all && a.Flags.Namespace != "" && slices.ContainsFunc(a.Args, isNamespaceFlag) {
+	if all && a.HasNamespaceFlag() {
 		return render.Usagef("--namespace cannot be used with --all-namespaces").WithHint("leave out one of them")
 	}
 	return nil
 }
 
-// isNamespaceFlag tells the flag from its environment variable, which -A overrides.
-func isNamespaceFlag(arg string) bool {
-	return strings.HasPrefix(arg, "-n") || strings.HasPrefix(arg, "-An") || strings.HasPrefix(arg, "--namespace")
-}
+// HasNamespaceFlag reports whether the namespace comes from the command line, and not from its environment variable.
+func (a *App) HasNamespaceFlag() bool { return a.hasNamespaceFlag }
 
 // CutWorkload splits the arguments of a command with the usage "[WORKLOAD] [-- COMMAND...]".
 // The workload is "" if there is none.

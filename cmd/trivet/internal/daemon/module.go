@@ -155,7 +155,7 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle, events io.Writ
 	}
 	resolver := pods.New(pods.Config{Containerd: pods.FindRuntime()})
 	for _, t := range tables {
-		t.lookup, err = resolver.Open(t.manifest)
+		t.lookup, err = resolver.Open(t.manifest, nil)
 		if err != nil {
 			return wrapLoadError(b, err)
 		}

@@ -56,6 +56,7 @@ servers and exits. To add or remove servers, see "trivet admin server".`,
 			if err != nil {
 				return err
 			}
+			cfg.Builtin = describeBuiltin
 			cfg.Modules, err = packBuiltins(f.Modules, f.Requests)
 			if err != nil {
 				return fmt.Errorf("%s: modules.deploy: %w", path, err)
@@ -84,6 +85,14 @@ func addStartHint(err error, path string) error {
 	return err
 }
 
+func describeBuiltin(name string, params map[string]string) (*modbundle.Manifest, error) {
+	b, err := modules.Configure(name, params)
+	if err != nil {
+		return nil, err
+	}
+	return b.Manifest, nil
+}
+
 // packBuiltins returns the bundles of the modules that the configuration deploys, by name.
 func packBuiltins(cfg cluster.ModulesConfig, requests cluster.RequestsConfig) (map[string][]byte, error) {
 	if requests.TLS && !slices.Contains(cfg.Deploy, requeststats.Module) {
@@ -94,9 +103,9 @@ func packBuiltins(cfg cluster.ModulesConfig, requests cluster.RequestsConfig) (m
 	}
 	bundles := make(map[string][]byte)
 	for _, name := range cfg.Deploy {
-		var params map[string]modbundle.Literal
+		var params map[string]string
 		if name == requeststats.Module && requests.TLS {
-			params = map[string]modbundle.Literal{modbundle.TLSParam: "true"}
+			params = map[string]string{modbundle.TLSParam: "true"}
 		}
 		b, err := modules.Configure(name, params)
 		if err != nil {

@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/module/modscope"
+	"trivet/internal/output/render"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 
@@ -19,11 +21,14 @@ type Module struct {
 	Name  string `json:"name"`
 	State string `json:"state"`
 	// NextVersion is that of a rollout in progress.
-	Version     string     `json:"version,omitempty"`
-	NextVersion string     `json:"nextVersion,omitempty"`
-	Digest      string     `json:"digest"`
-	Rollout     string     `json:"rollout,omitempty"`
-	Nodes       []Instance `json:"nodes"`
+	Version     string `json:"version,omitempty"`
+	NextVersion string `json:"nextVersion,omitempty"`
+	Digest      string `json:"digest"`
+	Rollout     string `json:"rollout,omitempty"`
+	// Scope is empty if the module records all processes. Until is nil if it has no end.
+	Scope string     `json:"scope,omitempty"`
+	Until *time.Time `json:"until,omitempty"`
+	Nodes []Instance `json:"nodes"`
 	// History has the recent rollouts, latest first.
 	History []Release `json:"history"`
 }
@@ -67,12 +72,17 @@ func NewModule(m *modulev1.Module) Module {
 		Digest:  m.GetDigest(),
 		State:   "undeployed",
 		Rollout: DescribeRollout(m.GetRollout()),
+		Scope:   modscope.Describe(m.GetScope()),
 		Nodes:   []Instance{},
+	}
+	if end := m.GetEndTime(); end != nil {
+		v.Until = new(end.AsTime())
 	}
 	v.Version, v.History = m.GetVersions()[v.Digest], listReleases(m)
 	switch {
 	case InProgress(m.GetRollout()):
 		v.State, v.NextVersion = "deploying", m.GetVersions()[m.GetRollout().GetDigest()]
+		v.Scope = modscope.Describe(m.GetRollout().GetScope())
 	case m.GetDeployed():
 		v.State = "deployed"
 	}
@@ -84,6 +94,26 @@ func NewModule(m *modulev1.Module) Module {
 		v.Nodes = append(v.Nodes, Instance{i.GetNode(), state, i.GetMessage(), i.GetTable()})
 	}
 	return v
+}
+
+// Asked is the [Module.State] of a question.
+const Asked = "watched"
+
+// NewQuestion returns the view of a module that runs for one user. Only that user knows its state on the nodes.
+func NewQuestion(q *modulev1.Question) Module {
+	v := Module{
+		Name: q.GetModule(), State: Asked, Rollout: "for " + path.Base(q.GetCreatedBy()),
+		Scope: modscope.Describe(q.GetScope()), Until: new(q.GetEndTime().AsTime()), Nodes: []Instance{}, History: []Release{},
+	}
+	for _, node := range q.GetNodes() {
+		v.Nodes = append(v.Nodes, Instance{Node: node, State: Asked})
+	}
+	return v
+}
+
+// ListModules returns the views of the modules and then of the questions.
+func ListModules(res *modulev1.ListResponse) []Module {
+	return append(render.Map(res.GetModules(), NewModule), render.Map(res.GetQuestions(), NewQuestion)...)
 }
 
 // ListRollouts returns the recent rollouts of m, latest first.

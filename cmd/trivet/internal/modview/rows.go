@@ -18,8 +18,10 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/feature"
+	"trivet/internal/module/modscope"
 	"trivet/internal/output/render"
 	"trivet/internal/stringsx"
+	modulev1 "trivet/proto/trivet/module/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
@@ -98,6 +100,19 @@ func ParseConditions(namespace, workload string, filters []string) ([]rows.Condi
 	return conditions, nil
 }
 
+// ParseParams parses the values of --param.
+func ParseParams[S ~string](pairs []string) (map[string]S, error) {
+	params := make(map[string]S)
+	for _, pair := range pairs {
+		name, value, ok := strings.Cut(pair, "=")
+		if !ok {
+			return nil, render.Usagef("--param %s: want NAME=VALUE", pair)
+		}
+		params[name] = S(value)
+	}
+	return params, nil
+}
+
 // ParseTime parses a time in RFC 3339 format or an age such as "10m" or "2d".
 func ParseTime(text string) (time.Time, error) {
 	if age, err := config.ParseDuration(text); err == nil && age >= 0 {
@@ -135,15 +150,21 @@ type Notices struct {
 	module string
 	note   Notef
 	states map[string]*rowv1.ModuleState // as last reported, by node
+	// question is nil unless the module runs for this watch. omission is as last reported.
+	question *modulev1.Question
+	omission string
 }
 
 // NewNotices returns Notices that reports to note.
 func NewNotices(module string, note Notef) *Notices {
-	return &Notices{module, note, make(map[string]*rowv1.ModuleState)}
+	return &Notices{module: module, note: note, states: make(map[string]*rowv1.ModuleState)}
 }
 
 // Report reports all parts of e except its rows.
 func (n *Notices) Report(e rows.Event) {
+	if e.Question != nil {
+		n.reportQuestion(e)
+	}
 	if errs.Reason(e.Err) == feature.ReasonMissing {
 		n.note("Warning: node %s is left out: %s", e.Node, render.Cause(e.Err))
 	} else if e.Err != nil {
@@ -156,11 +177,21 @@ func (n *Notices) Report(e rows.Event) {
 		n.reportState(e.Node, e.State)
 	}
 	if e.Missed > 0 {
-		n.note("Warning: rows from node %s may be missing: they came faster than they could be printed", e.Node)
+		n.note("Warning: up to %d rows from node %s are missing: they came faster than they could be printed", e.Missed, e.Node)
 	}
 	if e.Gap != "" {
 		n.note("Warning: %s", render.Clean(e.Gap))
 	}
+}
+
+func (n *Notices) reportQuestion(e rows.Event) {
+	if n.question == nil && len(e.Question.GetNodes()) == 0 {
+		n.note("Waiting for a pod of %s...", modscope.Describe(e.Question.GetScope()))
+	}
+	if e.Omission != "" && e.Omission != n.omission {
+		n.note("Warning: the rows of some pods are missing: %s", render.Clean(e.Omission))
+	}
+	n.question, n.omission = e.Question, e.Omission
 }
 
 // reportState reports the changes since the node's previous state.

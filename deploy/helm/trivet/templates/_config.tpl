@@ -119,6 +119,9 @@ modules:
   maxCPUPercent: {{ int .Values.modules.maxCPUPercent }}
   allowUnsigned: {{ empty .Values.modules.trustedKeys }}
   trust: {{ include "trivet.trustedKeyFiles" . }}
+  {{- if .Values.modules.trustBuiltin }}
+  trustBuiltin: true
+  {{- end }}
 debug:
   enabled: {{ .Values.debug.enabled }}
   allowOperators: {{ .Values.debug.allowOperators }}

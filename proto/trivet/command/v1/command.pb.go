@@ -144,6 +144,8 @@ type Command struct {
 	//	*Command_ReportPreflight
 	//	*Command_SetNodePresence
 	//	*Command_ReportCounts
+	//	*Command_PutQuestion
+	//	*Command_EndQuestion
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -667,6 +669,24 @@ func (x *Command) GetReportCounts() *ReportCounts {
 	return nil
 }
 
+func (x *Command) GetPutQuestion() *PutQuestion {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PutQuestion); ok {
+			return x.PutQuestion
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetEndQuestion() *EndQuestion {
+	if x != nil {
+		if x, ok := x.Op.(*Command_EndQuestion); ok {
+			return x.EndQuestion
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -863,6 +883,14 @@ type Command_ReportCounts struct {
 	ReportCounts *ReportCounts `protobuf:"bytes,109,opt,name=report_counts,json=reportCounts,proto3,oneof"`
 }
 
+type Command_PutQuestion struct {
+	PutQuestion *PutQuestion `protobuf:"bytes,110,opt,name=put_question,json=putQuestion,proto3,oneof"`
+}
+
+type Command_EndQuestion struct {
+	EndQuestion *EndQuestion `protobuf:"bytes,111,opt,name=end_question,json=endQuestion,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_PutServer) isCommand_Op() {}
@@ -958,6 +986,10 @@ func (*Command_ReportPreflight) isCommand_Op() {}
 func (*Command_SetNodePresence) isCommand_Op() {}
 
 func (*Command_ReportCounts) isCommand_Op() {}
+
+func (*Command_PutQuestion) isCommand_Op() {}
+
+func (*Command_EndQuestion) isCommand_Op() {}
 
 // RequestId numbers the commands of one writer. The state machine stores the
 // results from `lowest` upward and returns them to retries.
@@ -3328,6 +3360,7 @@ type Result struct {
 	//	*Result_Bundle
 	//	*Result_Module
 	//	*Result_Rollout
+	//	*Result_Question
 	Row           isResult_Row `protobuf_oneof:"row"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3527,6 +3560,15 @@ func (x *Result) GetRollout() *RolloutRow {
 	return nil
 }
 
+func (x *Result) GetQuestion() *QuestionRow {
+	if x != nil {
+		if x, ok := x.Row.(*Result_Question); ok {
+			return x.Question
+		}
+	}
+	return nil
+}
+
 type isResult_Row interface {
 	isResult_Row()
 }
@@ -3579,6 +3621,10 @@ type Result_Rollout struct {
 	Rollout *RolloutRow `protobuf:"bytes,27,opt,name=rollout,proto3,oneof"`
 }
 
+type Result_Question struct {
+	Question *QuestionRow `protobuf:"bytes,28,opt,name=question,proto3,oneof"`
+}
+
 func (*Result_Session) isResult_Row() {}
 
 func (*Result_Intercept) isResult_Row() {}
@@ -3602,6 +3648,8 @@ func (*Result_Bundle) isResult_Row() {}
 func (*Result_Module) isResult_Row() {}
 
 func (*Result_Rollout) isResult_Row() {}
+
+func (*Result_Question) isResult_Row() {}
 
 // AuditText describes a command for the audit log. It holds no secrets.
 type AuditText struct {
@@ -3724,7 +3772,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x82\x1d\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x8c\x1e\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3790,7 +3838,9 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x0fadvance_rollout\x18j \x01(\v2!.trivet.command.v1.AdvanceRolloutH\x00R\x0eadvanceRollout\x12O\n" +
 	"\x10report_preflight\x18k \x01(\v2\".trivet.command.v1.ReportPreflightH\x00R\x0freportPreflight\x12P\n" +
 	"\x11set_node_presence\x18l \x01(\v2\".trivet.command.v1.SetNodePresenceH\x00R\x0fsetNodePresence\x12F\n" +
-	"\rreport_counts\x18m \x01(\v2\x1f.trivet.command.v1.ReportCountsH\x00R\freportCountsB\x04\n" +
+	"\rreport_counts\x18m \x01(\v2\x1f.trivet.command.v1.ReportCountsH\x00R\freportCounts\x12C\n" +
+	"\fput_question\x18n \x01(\v2\x1e.trivet.command.v1.PutQuestionH\x00R\vputQuestion\x12C\n" +
+	"\fend_question\x18o \x01(\v2\x1e.trivet.command.v1.EndQuestionH\x00R\vendQuestionB\x04\n" +
 	"\x02opB\x0f\n" +
 	"\r_clock_offset\"z\n" +
 	"\tRequestId\x12\x16\n" +
@@ -3970,7 +4020,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"v\n" +
 	"\tSetLimits\x121\n" +
 	"\x06limits\x18\x01 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x126\n" +
-	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\x91\a\n" +
+	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\xcf\a\n" +
 	"\x06Result\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12+\n" +
 	"\x04code\x18\x02 \x01(\x0e2\x17.trivet.command.v1.CodeR\x04code\x12\x16\n" +
@@ -3990,7 +4040,8 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x06policy\x18\x18 \x01(\v2\x1c.trivet.command.v1.PolicyRowH\x00R\x06policy\x126\n" +
 	"\x06bundle\x18\x19 \x01(\v2\x1c.trivet.command.v1.BundleRowH\x00R\x06bundle\x126\n" +
 	"\x06module\x18\x1a \x01(\v2\x1c.trivet.command.v1.ModuleRowH\x00R\x06module\x129\n" +
-	"\arollout\x18\x1b \x01(\v2\x1d.trivet.command.v1.RolloutRowH\x00R\arolloutB\x05\n" +
+	"\arollout\x18\x1b \x01(\v2\x1d.trivet.command.v1.RolloutRowH\x00R\arollout\x12<\n" +
+	"\bquestion\x18\x1c \x01(\v2\x1e.trivet.command.v1.QuestionRowH\x00R\bquestionB\x05\n" +
 	"\x03row\"U\n" +
 	"\tAuditText\x12\x16\n" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x18\n" +
@@ -4068,30 +4119,33 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
 	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
 	(*ReportCounts)(nil),        // 56: trivet.command.v1.ReportCounts
-	(*Distrust)(nil),            // 57: trivet.command.v1.Distrust
-	(*ServerRow)(nil),           // 58: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 59: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 60: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 61: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 62: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 63: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 64: trivet.command.v1.Review
-	(Disposition)(0),            // 65: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 66: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 67: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 68: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 69: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 70: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 71: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 72: trivet.command.v1.Limits
-	(Code)(0),                   // 73: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 74: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 75: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 76: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 77: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 78: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 79: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 80: trivet.command.v1.RolloutRow
+	(*PutQuestion)(nil),         // 57: trivet.command.v1.PutQuestion
+	(*EndQuestion)(nil),         // 58: trivet.command.v1.EndQuestion
+	(*Distrust)(nil),            // 59: trivet.command.v1.Distrust
+	(*ServerRow)(nil),           // 60: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 61: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 62: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 63: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 64: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 65: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 66: trivet.command.v1.Review
+	(Disposition)(0),            // 67: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 68: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 69: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 70: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 71: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 72: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 73: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 74: trivet.command.v1.Limits
+	(Code)(0),                   // 75: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 76: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 77: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 78: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 79: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 80: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 81: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 82: trivet.command.v1.RolloutRow
+	(*QuestionRow)(nil),         // 83: trivet.command.v1.QuestionRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -4144,49 +4198,52 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	54, // 47: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
 	55, // 48: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
 	56, // 49: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
-	57, // 50: trivet.command.v1.InitCluster.distrust:type_name -> trivet.command.v1.Distrust
-	57, // 51: trivet.command.v1.RaiseEpoch.distrust:type_name -> trivet.command.v1.Distrust
-	58, // 52: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	59, // 53: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	60, // 54: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	61, // 55: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	43, // 56: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	62, // 57: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	63, // 58: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	64, // 59: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	65, // 60: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	66, // 61: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	67, // 62: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 63: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	68, // 64: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	68, // 65: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	69, // 66: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	44, // 67: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
-	70, // 68: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	37, // 69: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	70, // 70: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	71, // 71: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	72, // 72: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	72, // 73: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	73, // 74: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	42, // 75: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
-	74, // 76: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	75, // 77: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	67, // 78: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	68, // 79: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	76, // 80: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	77, // 81: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	58, // 82: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	70, // 83: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	71, // 84: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	78, // 85: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	79, // 86: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	80, // 87: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	88, // [88:88] is the sub-list for method output_type
-	88, // [88:88] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	57, // 50: trivet.command.v1.Command.put_question:type_name -> trivet.command.v1.PutQuestion
+	58, // 51: trivet.command.v1.Command.end_question:type_name -> trivet.command.v1.EndQuestion
+	59, // 52: trivet.command.v1.InitCluster.distrust:type_name -> trivet.command.v1.Distrust
+	59, // 53: trivet.command.v1.RaiseEpoch.distrust:type_name -> trivet.command.v1.Distrust
+	60, // 54: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	61, // 55: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	62, // 56: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	63, // 57: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	43, // 58: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	64, // 59: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	65, // 60: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	66, // 61: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	67, // 62: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	68, // 63: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	69, // 64: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 65: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	70, // 66: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	70, // 67: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	71, // 68: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	44, // 69: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
+	72, // 70: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	37, // 71: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	72, // 72: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	73, // 73: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	74, // 74: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	74, // 75: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	75, // 76: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	42, // 77: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	76, // 78: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	77, // 79: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	69, // 80: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	70, // 81: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	78, // 82: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	79, // 83: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	60, // 84: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	72, // 85: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	73, // 86: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	80, // 87: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	81, // 88: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	82, // 89: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	83, // 90: trivet.command.v1.Result.question:type_name -> trivet.command.v1.QuestionRow
+	91, // [91:91] is the sub-list for method output_type
+	91, // [91:91] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4246,6 +4303,8 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_ReportPreflight)(nil),
 		(*Command_SetNodePresence)(nil),
 		(*Command_ReportCounts)(nil),
+		(*Command_PutQuestion)(nil),
+		(*Command_EndQuestion)(nil),
 	}
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
@@ -4265,6 +4324,7 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Result_Bundle)(nil),
 		(*Result_Module)(nil),
 		(*Result_Rollout)(nil),
+		(*Result_Question)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

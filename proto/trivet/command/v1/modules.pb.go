@@ -144,7 +144,7 @@ func (x AdvanceRollout_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AdvanceRollout_Step.Descriptor instead.
 func (AdvanceRollout_Step) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{15, 0}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{18, 0}
 }
 
 // BundleRow describes a pushed module bundle. The content is stored on the
@@ -311,7 +311,11 @@ type ModuleRow struct {
 	CreateRevision uint64 `protobuf:"varint,8,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,9,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
 	// The labels that a node must have. Empty selects all nodes.
-	Selector      map[string]string `protobuf:"bytes,10,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Selector map[string]string `protobuf:"bytes,10,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Unset for all processes, and otherwise not empty.
+	Scope *v1.Scope `protobuf:"bytes,11,opt,name=scope,proto3" json:"scope,omitempty"`
+	// When the leader undeploys the module, or zero.
+	EndsAt        int64 `protobuf:"varint,12,opt,name=ends_at,json=endsAt,proto3" json:"ends_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,6 +420,138 @@ func (x *ModuleRow) GetSelector() map[string]string {
 	return nil
 }
 
+func (x *ModuleRow) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *ModuleRow) GetEndsAt() int64 {
+	if x != nil {
+		return x.EndsAt
+	}
+	return 0
+}
+
+// QuestionRow is the desired state of a run of a built-in module for one user. See
+// trivet.module.v1.Question for the fields.
+type QuestionRow struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Id             string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Module         string                 `protobuf:"bytes,2,opt,name=module,proto3" json:"module,omitempty"`
+	Params         map[string]string      `protobuf:"bytes,3,rep,name=params,proto3" json:"params,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Scope          *v1.Scope              `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	Nodes          []string               `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	CreatedBy      string                 `protobuf:"bytes,6,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
+	EndsAt         int64                  `protobuf:"varint,7,opt,name=ends_at,json=endsAt,proto3" json:"ends_at,omitempty"`
+	RenewedAt      int64                  `protobuf:"varint,8,opt,name=renewed_at,json=renewedAt,proto3" json:"renewed_at,omitempty"`
+	CreateRevision uint64                 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	ModifyRevision uint64                 `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *QuestionRow) Reset() {
+	*x = QuestionRow{}
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuestionRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuestionRow) ProtoMessage() {}
+
+func (x *QuestionRow) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuestionRow.ProtoReflect.Descriptor instead.
+func (*QuestionRow) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *QuestionRow) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *QuestionRow) GetModule() string {
+	if x != nil {
+		return x.Module
+	}
+	return ""
+}
+
+func (x *QuestionRow) GetParams() map[string]string {
+	if x != nil {
+		return x.Params
+	}
+	return nil
+}
+
+func (x *QuestionRow) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *QuestionRow) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *QuestionRow) GetCreatedBy() string {
+	if x != nil {
+		return x.CreatedBy
+	}
+	return ""
+}
+
+func (x *QuestionRow) GetEndsAt() int64 {
+	if x != nil {
+		return x.EndsAt
+	}
+	return 0
+}
+
+func (x *QuestionRow) GetRenewedAt() int64 {
+	if x != nil {
+		return x.RenewedAt
+	}
+	return 0
+}
+
+func (x *QuestionRow) GetCreateRevision() uint64 {
+	if x != nil {
+		return x.CreateRevision
+	}
+	return 0
+}
+
+func (x *QuestionRow) GetModifyRevision() uint64 {
+	if x != nil {
+		return x.ModifyRevision
+	}
+	return 0
+}
+
 // InstanceRow is the latest assignment of a module to a node, and its outcome.
 // It is deleted when the node confirms an undeploy.
 type InstanceRow struct {
@@ -444,14 +580,16 @@ type InstanceRow struct {
 	CreateRevision uint64 `protobuf:"varint,10,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,11,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
 	// The node's latest answer to a rollout's request for counts.
-	Report        *ReportCounts `protobuf:"bytes,14,opt,name=report,proto3" json:"report,omitempty"`
+	Report *ReportCounts `protobuf:"bytes,14,opt,name=report,proto3" json:"report,omitempty"`
+	// The scope in which the bundle runs.
+	Scope         *v1.Scope `protobuf:"bytes,15,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceRow) Reset() {
 	*x = InstanceRow{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[2]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -463,7 +601,7 @@ func (x *InstanceRow) String() string {
 func (*InstanceRow) ProtoMessage() {}
 
 func (x *InstanceRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[2]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -476,7 +614,7 @@ func (x *InstanceRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceRow.ProtoReflect.Descriptor instead.
 func (*InstanceRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{2}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *InstanceRow) GetModule() string {
@@ -577,6 +715,13 @@ func (x *InstanceRow) GetReport() *ReportCounts {
 	return nil
 }
 
+func (x *InstanceRow) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
 // PreflightRow is the result of a rollout's pre-flight check on one node.
 type PreflightRow struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -594,7 +739,7 @@ type PreflightRow struct {
 
 func (x *PreflightRow) Reset() {
 	*x = PreflightRow{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[3]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +751,7 @@ func (x *PreflightRow) String() string {
 func (*PreflightRow) ProtoMessage() {}
 
 func (x *PreflightRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[3]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +764,7 @@ func (x *PreflightRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightRow.ProtoReflect.Descriptor instead.
 func (*PreflightRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{3}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PreflightRow) GetModule() string {
@@ -703,14 +848,19 @@ type RolloutRow struct {
 	WaveCounts []*v1.Counts `protobuf:"bytes,22,rep,name=wave_counts,json=waveCounts,proto3" json:"wave_counts,omitempty"`
 	// The leader has paused the rollout because the new bundle was silent. To resume
 	// it is to accept that.
-	Silent        bool `protobuf:"varint,23,opt,name=silent,proto3" json:"silent,omitempty"`
+	Silent bool `protobuf:"varint,23,opt,name=silent,proto3" json:"silent,omitempty"`
+	// These become the module's when the rollout completes.
+	Scope  *v1.Scope `protobuf:"bytes,24,opt,name=scope,proto3" json:"scope,omitempty"`
+	EndsAt int64     `protobuf:"varint,25,opt,name=ends_at,json=endsAt,proto3" json:"ends_at,omitempty"`
+	// As in StartRollout.
+	Duration      *int64 `protobuf:"varint,26,opt,name=duration,proto3,oneof" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RolloutRow) Reset() {
 	*x = RolloutRow{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -722,7 +872,7 @@ func (x *RolloutRow) String() string {
 func (*RolloutRow) ProtoMessage() {}
 
 func (x *RolloutRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -735,7 +885,7 @@ func (x *RolloutRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutRow.ProtoReflect.Descriptor instead.
 func (*RolloutRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{4}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RolloutRow) GetId() string {
@@ -892,6 +1042,27 @@ func (x *RolloutRow) GetSilent() bool {
 	return false
 }
 
+func (x *RolloutRow) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *RolloutRow) GetEndsAt() int64 {
+	if x != nil {
+		return x.EndsAt
+	}
+	return 0
+}
+
+func (x *RolloutRow) GetDuration() int64 {
+	if x != nil && x.Duration != nil {
+		return *x.Duration
+	}
+	return 0
+}
+
 // PutBundle registers a bundle whose content is already stored, evicting the
 // oldest unused bundle if necessary. For a known bundle it only updates the
 // signature.
@@ -911,7 +1082,7 @@ type PutBundle struct {
 
 func (x *PutBundle) Reset() {
 	*x = PutBundle{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1094,7 @@ func (x *PutBundle) String() string {
 func (*PutBundle) ProtoMessage() {}
 
 func (x *PutBundle) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1107,7 @@ func (x *PutBundle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutBundle.ProtoReflect.Descriptor instead.
 func (*PutBundle) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{5}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PutBundle) GetDigest() string {
@@ -997,15 +1168,17 @@ func (x *PutBundle) GetUpstreamTable() string {
 
 // UndeployModule stops a module on all nodes and aborts its rollout.
 type UndeployModule struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Set by the leader when the module has reached its end: the generation that it read.
+	EndedGeneration uint64 `protobuf:"varint,2,opt,name=ended_generation,json=endedGeneration,proto3" json:"ended_generation,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *UndeployModule) Reset() {
 	*x = UndeployModule{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1190,7 @@ func (x *UndeployModule) String() string {
 func (*UndeployModule) ProtoMessage() {}
 
 func (x *UndeployModule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1203,7 @@ func (x *UndeployModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeployModule.ProtoReflect.Descriptor instead.
 func (*UndeployModule) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{6}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *UndeployModule) GetName() string {
@@ -1038,6 +1211,13 @@ func (x *UndeployModule) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *UndeployModule) GetEndedGeneration() uint64 {
+	if x != nil {
+		return x.EndedGeneration
+	}
+	return 0
 }
 
 // DeleteModule deletes a module without instances, with its rollouts and
@@ -1051,7 +1231,7 @@ type DeleteModule struct {
 
 func (x *DeleteModule) Reset() {
 	*x = DeleteModule{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1243,7 @@ func (x *DeleteModule) String() string {
 func (*DeleteModule) ProtoMessage() {}
 
 func (x *DeleteModule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1256,7 @@ func (x *DeleteModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteModule.ProtoReflect.Descriptor instead.
 func (*DeleteModule) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{7}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeleteModule) GetName() string {
@@ -1093,15 +1273,17 @@ type AssignInstances struct {
 	// The module generation that the proposer read.
 	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The bundle to run, or empty to stop the module.
-	Digest        string   `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
-	Nodes         []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Digest string   `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
+	Nodes  []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The scope in which to run the bundle.
+	Scope         *v1.Scope `protobuf:"bytes,5,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AssignInstances) Reset() {
 	*x = AssignInstances{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1295,7 @@ func (x *AssignInstances) String() string {
 func (*AssignInstances) ProtoMessage() {}
 
 func (x *AssignInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1308,7 @@ func (x *AssignInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignInstances.ProtoReflect.Descriptor instead.
 func (*AssignInstances) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{8}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AssignInstances) GetModule() string {
@@ -1157,6 +1339,13 @@ func (x *AssignInstances) GetNodes() []string {
 	return nil
 }
 
+func (x *AssignInstances) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
 // ReportInstance records the outcome of an assignment, or a later change to it.
 type ReportInstance struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1174,7 +1363,7 @@ type ReportInstance struct {
 
 func (x *ReportInstance) Reset() {
 	*x = ReportInstance{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1375,7 @@ func (x *ReportInstance) String() string {
 func (*ReportInstance) ProtoMessage() {}
 
 func (x *ReportInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1388,7 @@ func (x *ReportInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportInstance.ProtoReflect.Descriptor instead.
 func (*ReportInstance) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{9}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReportInstance) GetModule() string {
@@ -1258,7 +1447,7 @@ type ReportCounts struct {
 
 func (x *ReportCounts) Reset() {
 	*x = ReportCounts{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1270,7 +1459,7 @@ func (x *ReportCounts) String() string {
 func (*ReportCounts) ProtoMessage() {}
 
 func (x *ReportCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1283,7 +1472,7 @@ func (x *ReportCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCounts.ProtoReflect.Descriptor instead.
 func (*ReportCounts) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{10}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReportCounts) GetModule() string {
@@ -1347,7 +1536,7 @@ type ResetInstances struct {
 
 func (x *ResetInstances) Reset() {
 	*x = ResetInstances{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1548,7 @@ func (x *ResetInstances) String() string {
 func (*ResetInstances) ProtoMessage() {}
 
 func (x *ResetInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1561,7 @@ func (x *ResetInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetInstances.ProtoReflect.Descriptor instead.
 func (*ResetInstances) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{11}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ResetInstances) GetModule() string {
@@ -1401,15 +1590,18 @@ type StartRollout struct {
 	FailureThreshold uint32            `protobuf:"varint,6,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
 	Selector         map[string]string `protobuf:"bytes,7,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Check the bundle on all nodes before the first wave.
-	Preflight     bool `protobuf:"varint,8,opt,name=preflight,proto3" json:"preflight,omitempty"`
-	Rollback      bool `protobuf:"varint,9,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	Preflight bool `protobuf:"varint,8,opt,name=preflight,proto3" json:"preflight,omitempty"`
+	Rollback  bool `protobuf:"varint,9,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	// As in trivet.module.v1.DeployRequest.
+	Scope         *v1.Scope `protobuf:"bytes,10,opt,name=scope,proto3" json:"scope,omitempty"`
+	Duration      *int64    `protobuf:"varint,11,opt,name=duration,proto3,oneof" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1613,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1626,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StartRollout) GetModule() string {
@@ -1493,6 +1685,161 @@ func (x *StartRollout) GetRollback() bool {
 	return false
 }
 
+func (x *StartRollout) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *StartRollout) GetDuration() int64 {
+	if x != nil && x.Duration != nil {
+		return *x.Duration
+	}
+	return 0
+}
+
+// PutQuestion creates or renews a question of the caller. A renewal changes only the
+// scope and the nodes.
+type PutQuestion struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Module string                 `protobuf:"bytes,2,opt,name=module,proto3" json:"module,omitempty"`
+	Params map[string]string      `protobuf:"bytes,3,rep,name=params,proto3" json:"params,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Scope  *v1.Scope              `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	Nodes  []string               `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The time limit of a new question. With zero, the question must exist.
+	Duration      int64 `protobuf:"varint,6,opt,name=duration,proto3" json:"duration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutQuestion) Reset() {
+	*x = PutQuestion{}
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutQuestion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutQuestion) ProtoMessage() {}
+
+func (x *PutQuestion) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutQuestion.ProtoReflect.Descriptor instead.
+func (*PutQuestion) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PutQuestion) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *PutQuestion) GetModule() string {
+	if x != nil {
+		return x.Module
+	}
+	return ""
+}
+
+func (x *PutQuestion) GetParams() map[string]string {
+	if x != nil {
+		return x.Params
+	}
+	return nil
+}
+
+func (x *PutQuestion) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *PutQuestion) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *PutQuestion) GetDuration() int64 {
+	if x != nil {
+		return x.Duration
+	}
+	return 0
+}
+
+// EndQuestion deletes a question, if it exists.
+type EndQuestion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// If set, the command is rejected if the question has been renewed since.
+	SeenModifyRevision *uint64 `protobuf:"varint,2,opt,name=seen_modify_revision,json=seenModifyRevision,proto3,oneof" json:"seen_modify_revision,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *EndQuestion) Reset() {
+	*x = EndQuestion{}
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndQuestion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndQuestion) ProtoMessage() {}
+
+func (x *EndQuestion) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndQuestion.ProtoReflect.Descriptor instead.
+func (*EndQuestion) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *EndQuestion) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *EndQuestion) GetSeenModifyRevision() uint64 {
+	if x != nil && x.SeenModifyRevision != nil {
+		return *x.SeenModifyRevision
+	}
+	return 0
+}
+
 // ReportPreflight records the result of a node's pre-flight check.
 type ReportPreflight struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1506,7 +1853,7 @@ type ReportPreflight struct {
 
 func (x *ReportPreflight) Reset() {
 	*x = ReportPreflight{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1518,7 +1865,7 @@ func (x *ReportPreflight) String() string {
 func (*ReportPreflight) ProtoMessage() {}
 
 func (x *ReportPreflight) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1531,7 +1878,7 @@ func (x *ReportPreflight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportPreflight.ProtoReflect.Descriptor instead.
 func (*ReportPreflight) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{13}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReportPreflight) GetRollout() string {
@@ -1568,7 +1915,7 @@ type ControlRollout struct {
 
 func (x *ControlRollout) Reset() {
 	*x = ControlRollout{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1580,7 +1927,7 @@ func (x *ControlRollout) String() string {
 func (*ControlRollout) ProtoMessage() {}
 
 func (x *ControlRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1593,7 +1940,7 @@ func (x *ControlRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlRollout.ProtoReflect.Descriptor instead.
 func (*ControlRollout) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ControlRollout) GetId() string {
@@ -1631,7 +1978,7 @@ type AdvanceRollout struct {
 
 func (x *AdvanceRollout) Reset() {
 	*x = AdvanceRollout{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1990,7 @@ func (x *AdvanceRollout) String() string {
 func (*AdvanceRollout) ProtoMessage() {}
 
 func (x *AdvanceRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +2003,7 @@ func (x *AdvanceRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceRollout.ProtoReflect.Descriptor instead.
 func (*AdvanceRollout) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AdvanceRollout) GetId() string {
@@ -1704,7 +2051,7 @@ type SetNodePresence struct {
 
 func (x *SetNodePresence) Reset() {
 	*x = SetNodePresence{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +2063,7 @@ func (x *SetNodePresence) String() string {
 func (*SetNodePresence) ProtoMessage() {}
 
 func (x *SetNodePresence) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +2076,7 @@ func (x *SetNodePresence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodePresence.ProtoReflect.Descriptor instead.
 func (*SetNodePresence) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{16}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetNodePresence) GetAbsent() []string {
@@ -1781,7 +2128,7 @@ type EndedPod struct {
 
 func (x *EndedPod) Reset() {
 	*x = EndedPod{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +2140,7 @@ func (x *EndedPod) String() string {
 func (*EndedPod) ProtoMessage() {}
 
 func (x *EndedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +2153,7 @@ func (x *EndedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedPod.ProtoReflect.Descriptor instead.
 func (*EndedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *EndedPod) GetNode() string {
@@ -1833,7 +2180,7 @@ type ResetInstances_Item struct {
 
 func (x *ResetInstances_Item) Reset() {
 	*x = ResetInstances_Item{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +2192,7 @@ func (x *ResetInstances_Item) String() string {
 func (*ResetInstances_Item) ProtoMessage() {}
 
 func (x *ResetInstances_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +2205,7 @@ func (x *ResetInstances_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetInstances_Item.ProtoReflect.Descriptor instead.
 func (*ResetInstances_Item) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{11, 0}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{12, 0}
 }
 
 func (x *ResetInstances_Item) GetNode() string {
@@ -1893,7 +2240,7 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x0fmodify_revision\x18\n" +
 	" \x01(\x04R\x0emodifyRevision\x12)\n" +
 	"\x10upstream_problem\x18\v \x01(\tR\x0fupstreamProblem\x12%\n" +
-	"\x0eupstream_table\x18\f \x01(\tR\rupstreamTable\"\xd8\x03\n" +
+	"\x0eupstream_table\x18\f \x01(\tR\rupstreamTable\"\xa0\x04\n" +
 	"\tModuleRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12)\n" +
@@ -1909,10 +2256,29 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x0fcreate_revision\x18\b \x01(\x04R\x0ecreateRevision\x12'\n" +
 	"\x0fmodify_revision\x18\t \x01(\x04R\x0emodifyRevision\x12F\n" +
 	"\bselector\x18\n" +
-	" \x03(\v2*.trivet.command.v1.ModuleRow.SelectorEntryR\bselector\x1a;\n" +
+	" \x03(\v2*.trivet.command.v1.ModuleRow.SelectorEntryR\bselector\x12-\n" +
+	"\x05scope\x18\v \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x12\x17\n" +
+	"\aends_at\x18\f \x01(\x03R\x06endsAt\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa6\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa2\x03\n" +
+	"\vQuestionRow\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06module\x18\x02 \x01(\tR\x06module\x12B\n" +
+	"\x06params\x18\x03 \x03(\v2*.trivet.command.v1.QuestionRow.ParamsEntryR\x06params\x12-\n" +
+	"\x05scope\x18\x04 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x12\x14\n" +
+	"\x05nodes\x18\x05 \x03(\tR\x05nodes\x12\x1d\n" +
+	"\n" +
+	"created_by\x18\x06 \x01(\tR\tcreatedBy\x12\x17\n" +
+	"\aends_at\x18\a \x01(\x03R\x06endsAt\x12\x1d\n" +
+	"\n" +
+	"renewed_at\x18\b \x01(\x03R\trenewedAt\x12'\n" +
+	"\x0fcreate_revision\x18\t \x01(\x04R\x0ecreateRevision\x12'\n" +
+	"\x0fmodify_revision\x18\n" +
+	" \x01(\x04R\x0emodifyRevision\x1a9\n" +
+	"\vParamsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd5\x04\n" +
 	"\vInstanceRow\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1e\n" +
@@ -1932,14 +2298,15 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x0fcreate_revision\x18\n" +
 	" \x01(\x04R\x0ecreateRevision\x12'\n" +
 	"\x0fmodify_revision\x18\v \x01(\x04R\x0emodifyRevision\x127\n" +
-	"\x06report\x18\x0e \x01(\v2\x1f.trivet.command.v1.ReportCountsR\x06report\"\xc0\x01\n" +
+	"\x06report\x18\x0e \x01(\v2\x1f.trivet.command.v1.ReportCountsR\x06report\x12-\n" +
+	"\x05scope\x18\x0f \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\"\xc0\x01\n" +
 	"\fPreflightRow\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
 	"\arollout\x18\x03 \x01(\tR\arollout\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12'\n" +
 	"\x0fcreate_revision\x18\x05 \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\xd2\x06\n" +
+	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\xc8\a\n" +
 	"\n" +
 	"RolloutRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -1968,10 +2335,14 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x13counts_requested_at\x18\x15 \x01(\x03R\x11countsRequestedAt\x129\n" +
 	"\vwave_counts\x18\x16 \x03(\v2\x18.trivet.module.v1.CountsR\n" +
 	"waveCounts\x12\x16\n" +
-	"\x06silent\x18\x17 \x01(\bR\x06silent\x1a;\n" +
+	"\x06silent\x18\x17 \x01(\bR\x06silent\x12-\n" +
+	"\x05scope\x18\x18 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x12\x17\n" +
+	"\aends_at\x18\x19 \x01(\x03R\x06endsAt\x12\x1f\n" +
+	"\bduration\x18\x1a \x01(\x03H\x00R\bduration\x88\x01\x01\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf1\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
+	"\t_duration\"\xf1\x01\n" +
 	"\tPutBundle\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x16\n" +
@@ -1980,18 +2351,20 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\tsignature\x18\x05 \x01(\fR\tsignature\x12\x16\n" +
 	"\x06signer\x18\x06 \x01(\tR\x06signer\x12)\n" +
 	"\x10upstream_problem\x18\a \x01(\tR\x0fupstreamProblem\x12%\n" +
-	"\x0eupstream_table\x18\b \x01(\tR\rupstreamTable\"$\n" +
+	"\x0eupstream_table\x18\b \x01(\tR\rupstreamTable\"O\n" +
 	"\x0eUndeployModule\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\"\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
+	"\x10ended_generation\x18\x02 \x01(\x04R\x0fendedGeneration\"\"\n" +
 	"\fDeleteModule\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"w\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xa6\x01\n" +
 	"\x0fAssignInstances\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x14\n" +
-	"\x05nodes\x18\x04 \x03(\tR\x05nodes\"\xbf\x01\n" +
+	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12-\n" +
+	"\x05scope\x18\x05 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\"\xbf\x01\n" +
 	"\x0eReportInstance\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1e\n" +
@@ -2015,7 +2388,7 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x05items\x18\x02 \x03(\v2&.trivet.command.v1.ResetInstances.ItemR\x05items\x1aL\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x120\n" +
-	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"\xe0\x02\n" +
+	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"\xbd\x03\n" +
 	"\fStartRollout\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
@@ -2024,10 +2397,28 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x11failure_threshold\x18\x06 \x01(\rR\x10failureThreshold\x12I\n" +
 	"\bselector\x18\a \x03(\v2-.trivet.command.v1.StartRollout.SelectorEntryR\bselector\x12\x1c\n" +
 	"\tpreflight\x18\b \x01(\bR\tpreflight\x12\x1a\n" +
-	"\brollback\x18\t \x01(\bR\brollback\x1a;\n" +
+	"\brollback\x18\t \x01(\bR\brollback\x12-\n" +
+	"\x05scope\x18\n" +
+	" \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x12\x1f\n" +
+	"\bduration\x18\v \x01(\x03H\x00R\bduration\x88\x01\x01\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Y\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
+	"\t_duration\"\x95\x02\n" +
+	"\vPutQuestion\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06module\x18\x02 \x01(\tR\x06module\x12B\n" +
+	"\x06params\x18\x03 \x03(\v2*.trivet.command.v1.PutQuestion.ParamsEntryR\x06params\x12-\n" +
+	"\x05scope\x18\x04 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x12\x14\n" +
+	"\x05nodes\x18\x05 \x03(\tR\x05nodes\x12\x1a\n" +
+	"\bduration\x18\x06 \x01(\x03R\bduration\x1a9\n" +
+	"\vParamsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +
+	"\vEndQuestion\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x125\n" +
+	"\x14seen_modify_revision\x18\x02 \x01(\x04H\x00R\x12seenModifyRevision\x88\x01\x01B\x17\n" +
+	"\x15_seen_modify_revision\"Y\n" +
 	"\x0fReportPreflight\x12\x18\n" +
 	"\arollout\x18\x01 \x01(\tR\arollout\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
@@ -2080,60 +2471,75 @@ func file_trivet_command_v1_modules_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_modules_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_command_v1_modules_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_trivet_command_v1_modules_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_trivet_command_v1_modules_proto_goTypes = []any{
 	(RolloutState)(0),                 // 0: trivet.command.v1.RolloutState
 	(AdvanceRollout_Step)(0),          // 1: trivet.command.v1.AdvanceRollout.Step
 	(*BundleRow)(nil),                 // 2: trivet.command.v1.BundleRow
 	(*ModuleRow)(nil),                 // 3: trivet.command.v1.ModuleRow
-	(*InstanceRow)(nil),               // 4: trivet.command.v1.InstanceRow
-	(*PreflightRow)(nil),              // 5: trivet.command.v1.PreflightRow
-	(*RolloutRow)(nil),                // 6: trivet.command.v1.RolloutRow
-	(*PutBundle)(nil),                 // 7: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),            // 8: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),              // 9: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),           // 10: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),            // 11: trivet.command.v1.ReportInstance
-	(*ReportCounts)(nil),              // 12: trivet.command.v1.ReportCounts
-	(*ResetInstances)(nil),            // 13: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),              // 14: trivet.command.v1.StartRollout
-	(*ReportPreflight)(nil),           // 15: trivet.command.v1.ReportPreflight
-	(*ControlRollout)(nil),            // 16: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),            // 17: trivet.command.v1.AdvanceRollout
-	(*SetNodePresence)(nil),           // 18: trivet.command.v1.SetNodePresence
-	(*EndedPod)(nil),                  // 19: trivet.command.v1.EndedPod
-	nil,                               // 20: trivet.command.v1.ModuleRow.SelectorEntry
-	nil,                               // 21: trivet.command.v1.RolloutRow.SelectorEntry
-	(*ResetInstances_Item)(nil),       // 22: trivet.command.v1.ResetInstances.Item
-	nil,                               // 23: trivet.command.v1.StartRollout.SelectorEntry
-	(deployer.ModuleState)(0),         // 24: tricorder.deployer.servicepb.ModuleState
-	(deployer.ModuleInstanceState)(0), // 25: tricorder.deployer.servicepb.ModuleInstanceState
-	(*v1.Counts)(nil),                 // 26: trivet.module.v1.Counts
-	(*HostedNamespace)(nil),           // 27: trivet.command.v1.HostedNamespace
+	(*QuestionRow)(nil),               // 4: trivet.command.v1.QuestionRow
+	(*InstanceRow)(nil),               // 5: trivet.command.v1.InstanceRow
+	(*PreflightRow)(nil),              // 6: trivet.command.v1.PreflightRow
+	(*RolloutRow)(nil),                // 7: trivet.command.v1.RolloutRow
+	(*PutBundle)(nil),                 // 8: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),            // 9: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),              // 10: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),           // 11: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),            // 12: trivet.command.v1.ReportInstance
+	(*ReportCounts)(nil),              // 13: trivet.command.v1.ReportCounts
+	(*ResetInstances)(nil),            // 14: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),              // 15: trivet.command.v1.StartRollout
+	(*PutQuestion)(nil),               // 16: trivet.command.v1.PutQuestion
+	(*EndQuestion)(nil),               // 17: trivet.command.v1.EndQuestion
+	(*ReportPreflight)(nil),           // 18: trivet.command.v1.ReportPreflight
+	(*ControlRollout)(nil),            // 19: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),            // 20: trivet.command.v1.AdvanceRollout
+	(*SetNodePresence)(nil),           // 21: trivet.command.v1.SetNodePresence
+	(*EndedPod)(nil),                  // 22: trivet.command.v1.EndedPod
+	nil,                               // 23: trivet.command.v1.ModuleRow.SelectorEntry
+	nil,                               // 24: trivet.command.v1.QuestionRow.ParamsEntry
+	nil,                               // 25: trivet.command.v1.RolloutRow.SelectorEntry
+	(*ResetInstances_Item)(nil),       // 26: trivet.command.v1.ResetInstances.Item
+	nil,                               // 27: trivet.command.v1.StartRollout.SelectorEntry
+	nil,                               // 28: trivet.command.v1.PutQuestion.ParamsEntry
+	(deployer.ModuleState)(0),         // 29: tricorder.deployer.servicepb.ModuleState
+	(*v1.Scope)(nil),                  // 30: trivet.module.v1.Scope
+	(deployer.ModuleInstanceState)(0), // 31: tricorder.deployer.servicepb.ModuleInstanceState
+	(*v1.Counts)(nil),                 // 32: trivet.module.v1.Counts
+	(*HostedNamespace)(nil),           // 33: trivet.command.v1.HostedNamespace
 }
 var file_trivet_command_v1_modules_proto_depIdxs = []int32{
-	24, // 0: trivet.command.v1.ModuleRow.state:type_name -> tricorder.deployer.servicepb.ModuleState
-	20, // 1: trivet.command.v1.ModuleRow.selector:type_name -> trivet.command.v1.ModuleRow.SelectorEntry
-	24, // 2: trivet.command.v1.InstanceRow.desired_state:type_name -> tricorder.deployer.servicepb.ModuleState
-	25, // 3: trivet.command.v1.InstanceRow.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
-	12, // 4: trivet.command.v1.InstanceRow.report:type_name -> trivet.command.v1.ReportCounts
-	0,  // 5: trivet.command.v1.RolloutRow.state:type_name -> trivet.command.v1.RolloutState
-	21, // 6: trivet.command.v1.RolloutRow.selector:type_name -> trivet.command.v1.RolloutRow.SelectorEntry
-	26, // 7: trivet.command.v1.RolloutRow.wave_counts:type_name -> trivet.module.v1.Counts
-	25, // 8: trivet.command.v1.ReportInstance.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
-	26, // 9: trivet.command.v1.ReportCounts.counts:type_name -> trivet.module.v1.Counts
-	26, // 10: trivet.command.v1.ReportCounts.previous:type_name -> trivet.module.v1.Counts
-	22, // 11: trivet.command.v1.ResetInstances.items:type_name -> trivet.command.v1.ResetInstances.Item
-	23, // 12: trivet.command.v1.StartRollout.selector:type_name -> trivet.command.v1.StartRollout.SelectorEntry
-	0,  // 13: trivet.command.v1.ControlRollout.state:type_name -> trivet.command.v1.RolloutState
-	1,  // 14: trivet.command.v1.AdvanceRollout.step:type_name -> trivet.command.v1.AdvanceRollout.Step
-	19, // 15: trivet.command.v1.SetNodePresence.ended_pods:type_name -> trivet.command.v1.EndedPod
-	27, // 16: trivet.command.v1.SetNodePresence.hosted:type_name -> trivet.command.v1.HostedNamespace
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	29, // 0: trivet.command.v1.ModuleRow.state:type_name -> tricorder.deployer.servicepb.ModuleState
+	23, // 1: trivet.command.v1.ModuleRow.selector:type_name -> trivet.command.v1.ModuleRow.SelectorEntry
+	30, // 2: trivet.command.v1.ModuleRow.scope:type_name -> trivet.module.v1.Scope
+	24, // 3: trivet.command.v1.QuestionRow.params:type_name -> trivet.command.v1.QuestionRow.ParamsEntry
+	30, // 4: trivet.command.v1.QuestionRow.scope:type_name -> trivet.module.v1.Scope
+	29, // 5: trivet.command.v1.InstanceRow.desired_state:type_name -> tricorder.deployer.servicepb.ModuleState
+	31, // 6: trivet.command.v1.InstanceRow.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
+	13, // 7: trivet.command.v1.InstanceRow.report:type_name -> trivet.command.v1.ReportCounts
+	30, // 8: trivet.command.v1.InstanceRow.scope:type_name -> trivet.module.v1.Scope
+	0,  // 9: trivet.command.v1.RolloutRow.state:type_name -> trivet.command.v1.RolloutState
+	25, // 10: trivet.command.v1.RolloutRow.selector:type_name -> trivet.command.v1.RolloutRow.SelectorEntry
+	32, // 11: trivet.command.v1.RolloutRow.wave_counts:type_name -> trivet.module.v1.Counts
+	30, // 12: trivet.command.v1.RolloutRow.scope:type_name -> trivet.module.v1.Scope
+	30, // 13: trivet.command.v1.AssignInstances.scope:type_name -> trivet.module.v1.Scope
+	31, // 14: trivet.command.v1.ReportInstance.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
+	32, // 15: trivet.command.v1.ReportCounts.counts:type_name -> trivet.module.v1.Counts
+	32, // 16: trivet.command.v1.ReportCounts.previous:type_name -> trivet.module.v1.Counts
+	26, // 17: trivet.command.v1.ResetInstances.items:type_name -> trivet.command.v1.ResetInstances.Item
+	27, // 18: trivet.command.v1.StartRollout.selector:type_name -> trivet.command.v1.StartRollout.SelectorEntry
+	30, // 19: trivet.command.v1.StartRollout.scope:type_name -> trivet.module.v1.Scope
+	28, // 20: trivet.command.v1.PutQuestion.params:type_name -> trivet.command.v1.PutQuestion.ParamsEntry
+	30, // 21: trivet.command.v1.PutQuestion.scope:type_name -> trivet.module.v1.Scope
+	0,  // 22: trivet.command.v1.ControlRollout.state:type_name -> trivet.command.v1.RolloutState
+	1,  // 23: trivet.command.v1.AdvanceRollout.step:type_name -> trivet.command.v1.AdvanceRollout.Step
+	22, // 24: trivet.command.v1.SetNodePresence.ended_pods:type_name -> trivet.command.v1.EndedPod
+	33, // 25: trivet.command.v1.SetNodePresence.hosted:type_name -> trivet.command.v1.HostedNamespace
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_modules_proto_init() }
@@ -2142,13 +2548,16 @@ func file_trivet_command_v1_modules_proto_init() {
 		return
 	}
 	file_trivet_command_v1_rows_proto_init()
+	file_trivet_command_v1_modules_proto_msgTypes[5].OneofWrappers = []any{}
+	file_trivet_command_v1_modules_proto_msgTypes[13].OneofWrappers = []any{}
+	file_trivet_command_v1_modules_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_modules_proto_rawDesc), len(file_trivet_command_v1_modules_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   22,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -291,7 +291,11 @@ type Module struct {
 	EarlierRollouts []*Rollout `protobuf:"bytes,8,rep,name=earlier_rollouts,json=earlierRollouts,proto3" json:"earlier_rollouts,omitempty"`
 	// The versions of the bundles that this message names, by digest. A bundle that
 	// is no longer stored has none.
-	Versions      map[string]string `protobuf:"bytes,9,rep,name=versions,proto3" json:"versions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Versions map[string]string `protobuf:"bytes,9,rep,name=versions,proto3" json:"versions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whose events the module records. Unset for all processes of its nodes.
+	Scope *Scope `protobuf:"bytes,10,opt,name=scope,proto3" json:"scope,omitempty"`
+	// When the servers undeploy the module. Unset for never.
+	EndTime       *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -389,6 +393,177 @@ func (x *Module) GetVersions() map[string]string {
 	return nil
 }
 
+func (x *Module) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *Module) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+// Scope selects the pods whose namespace and workload are both listed. An empty list
+// stands for all names.
+type Scope struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Names, not patterns.
+	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// Names as in the column workload of rows.
+	Workloads     []string `protobuf:"bytes,2,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Scope) Reset() {
+	*x = Scope{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Scope) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Scope) ProtoMessage() {}
+
+func (x *Scope) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Scope.ProtoReflect.Descriptor instead.
+func (*Scope) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Scope) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *Scope) GetWorkloads() []string {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
+}
+
+// Question is a run of a built-in module for one user, which lasts while the user
+// watches it. Its rows are neither stored nor exported.
+type Question struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A unique ID.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The name of the built-in module.
+	Module string `protobuf:"bytes,2,opt,name=module,proto3" json:"module,omitempty"`
+	// The parameters that differ from the module's defaults.
+	Params map[string]string `protobuf:"bytes,3,rep,name=params,proto3" json:"params,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whose events the module reports.
+	Scope *Scope `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	// The sorted names of the nodes that have had a pod of the scope since it was asked.
+	Nodes []string `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The SPIFFE URI of the user.
+	CreatedBy string `protobuf:"bytes,6,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
+	// When the question reaches its time limit.
+	EndTime       *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Question) Reset() {
+	*x = Question{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Question) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Question) ProtoMessage() {}
+
+func (x *Question) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Question.ProtoReflect.Descriptor instead.
+func (*Question) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Question) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Question) GetModule() string {
+	if x != nil {
+		return x.Module
+	}
+	return ""
+}
+
+func (x *Question) GetParams() map[string]string {
+	if x != nil {
+		return x.Params
+	}
+	return nil
+}
+
+func (x *Question) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *Question) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Question) GetCreatedBy() string {
+	if x != nil {
+		return x.CreatedBy
+	}
+	return ""
+}
+
+func (x *Question) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
 // Instance is the state of a module on one node.
 type Instance struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -416,7 +591,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +603,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +616,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{2}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Instance) GetNode() string {
@@ -531,14 +706,18 @@ type Rollout struct {
 	Rollback bool `protobuf:"varint,13,opt,name=rollback,proto3" json:"rollback,omitempty"`
 	// Set once the rollout has paused by itself, because the new version was silent
 	// where the previous one was not. It does that at most once.
-	Silent        bool `protobuf:"varint,14,opt,name=silent,proto3" json:"silent,omitempty"`
+	Silent bool `protobuf:"varint,14,opt,name=silent,proto3" json:"silent,omitempty"`
+	// Becomes Module.scope when the rollout completes.
+	Scope *Scope `protobuf:"bytes,15,opt,name=scope,proto3" json:"scope,omitempty"`
+	// Becomes Module.end_time.
+	ModuleEndTime *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=module_end_time,json=moduleEndTime,proto3" json:"module_end_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -550,7 +729,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -563,7 +742,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{3}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Rollout) GetId() string {
@@ -664,6 +843,20 @@ func (x *Rollout) GetSilent() bool {
 	return false
 }
 
+func (x *Rollout) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *Rollout) GetModuleEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ModuleEndTime
+	}
+	return nil
+}
+
 // Counts describes how a version of a module has run on one node, or on several.
 type Counts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -697,7 +890,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -709,7 +902,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -722,7 +915,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{4}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Counts) GetNodes() uint32 {
@@ -819,7 +1012,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[5]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +1024,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[5]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +1037,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{5}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Wave) GetPercent() uint32 {
@@ -891,7 +1084,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -903,7 +1096,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -916,7 +1109,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{6}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Progress) GetNodes() uint32 {
@@ -988,7 +1181,7 @@ type Strategy struct {
 
 func (x *Strategy) Reset() {
 	*x = Strategy{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1000,7 +1193,7 @@ func (x *Strategy) String() string {
 func (*Strategy) ProtoMessage() {}
 
 func (x *Strategy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1013,7 +1206,7 @@ func (x *Strategy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Strategy.ProtoReflect.Descriptor instead.
 func (*Strategy) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{7}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Strategy) GetWaves() []uint32 {
@@ -1057,7 +1250,7 @@ type PushRequest struct {
 
 func (x *PushRequest) Reset() {
 	*x = PushRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1262,7 @@ func (x *PushRequest) String() string {
 func (*PushRequest) ProtoMessage() {}
 
 func (x *PushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1275,7 @@ func (x *PushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushRequest.ProtoReflect.Descriptor instead.
 func (*PushRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{8}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PushRequest) GetData() []byte {
@@ -1112,7 +1305,7 @@ type PushResponse struct {
 
 func (x *PushResponse) Reset() {
 	*x = PushResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1124,7 +1317,7 @@ func (x *PushResponse) String() string {
 func (*PushResponse) ProtoMessage() {}
 
 func (x *PushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1137,7 +1330,7 @@ func (x *PushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushResponse.ProtoReflect.Descriptor instead.
 func (*PushResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{9}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PushResponse) GetBundle() *Bundle {
@@ -1165,7 +1358,7 @@ type StoreRequest struct {
 
 func (x *StoreRequest) Reset() {
 	*x = StoreRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1177,7 +1370,7 @@ func (x *StoreRequest) String() string {
 func (*StoreRequest) ProtoMessage() {}
 
 func (x *StoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1190,7 +1383,7 @@ func (x *StoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRequest.ProtoReflect.Descriptor instead.
 func (*StoreRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{10}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StoreRequest) GetData() []byte {
@@ -1211,7 +1404,7 @@ type StoreResponse struct {
 
 func (x *StoreResponse) Reset() {
 	*x = StoreResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1416,7 @@ func (x *StoreResponse) String() string {
 func (*StoreResponse) ProtoMessage() {}
 
 func (x *StoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1429,7 @@ func (x *StoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreResponse.ProtoReflect.Descriptor instead.
 func (*StoreResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{11}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StoreResponse) GetServerId() string {
@@ -1259,7 +1452,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1464,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1477,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{12}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PullRequest) GetDigest() string {
@@ -1314,7 +1507,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1326,7 +1519,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1339,7 +1532,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{13}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PullResponse) GetData() []byte {
@@ -1371,14 +1564,18 @@ type DeployRequest struct {
 	Strategy *Strategy `protobuf:"bytes,4,opt,name=strategy,proto3" json:"strategy,omitempty"`
 	// Marks the version that this rollout replaces as rolled back, so that it does
 	// not become Module.previous_digest.
-	Rollback      bool `protobuf:"varint,5,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	Rollback bool `protobuf:"varint,5,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	// Whose events to record. Unset keeps the module's scope, and an empty one removes it.
+	Scope *Scope `protobuf:"bytes,6,opt,name=scope,proto3" json:"scope,omitempty"`
+	// How long the module runs from now. Unset keeps the end of a deployed module, and zero removes it.
+	Duration      *durationpb.Duration `protobuf:"bytes,7,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeployRequest) Reset() {
 	*x = DeployRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1587,7 @@ func (x *DeployRequest) String() string {
 func (*DeployRequest) ProtoMessage() {}
 
 func (x *DeployRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1600,7 @@ func (x *DeployRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployRequest.ProtoReflect.Descriptor instead.
 func (*DeployRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{14}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeployRequest) GetName() string {
@@ -1441,6 +1638,20 @@ func (x *DeployRequest) GetRollback() bool {
 	return false
 }
 
+func (x *DeployRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *DeployRequest) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
 // DeployResponse is the result of Deploy.
 type DeployResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1452,7 +1663,7 @@ type DeployResponse struct {
 
 func (x *DeployResponse) Reset() {
 	*x = DeployResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[15]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1675,7 @@ func (x *DeployResponse) String() string {
 func (*DeployResponse) ProtoMessage() {}
 
 func (x *DeployResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[15]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1688,7 @@ func (x *DeployResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployResponse.ProtoReflect.Descriptor instead.
 func (*DeployResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{15}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeployResponse) GetModule() *Module {
@@ -1498,7 +1709,7 @@ type UndeployRequest struct {
 
 func (x *UndeployRequest) Reset() {
 	*x = UndeployRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[16]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1721,7 @@ func (x *UndeployRequest) String() string {
 func (*UndeployRequest) ProtoMessage() {}
 
 func (x *UndeployRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[16]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1734,7 @@ func (x *UndeployRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeployRequest.ProtoReflect.Descriptor instead.
 func (*UndeployRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{16}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *UndeployRequest) GetName() string {
@@ -1544,7 +1755,7 @@ type UndeployResponse struct {
 
 func (x *UndeployResponse) Reset() {
 	*x = UndeployResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[17]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1767,7 @@ func (x *UndeployResponse) String() string {
 func (*UndeployResponse) ProtoMessage() {}
 
 func (x *UndeployResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[17]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1780,7 @@ func (x *UndeployResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeployResponse.ProtoReflect.Descriptor instead.
 func (*UndeployResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{17}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *UndeployResponse) GetModule() *Module {
@@ -1592,7 +1803,7 @@ type ControlRequest struct {
 
 func (x *ControlRequest) Reset() {
 	*x = ControlRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[18]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1815,7 @@ func (x *ControlRequest) String() string {
 func (*ControlRequest) ProtoMessage() {}
 
 func (x *ControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[18]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1828,7 @@ func (x *ControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlRequest.ProtoReflect.Descriptor instead.
 func (*ControlRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{18}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ControlRequest) GetName() string {
@@ -1645,7 +1856,7 @@ type ControlResponse struct {
 
 func (x *ControlResponse) Reset() {
 	*x = ControlResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1657,7 +1868,7 @@ func (x *ControlResponse) String() string {
 func (*ControlResponse) ProtoMessage() {}
 
 func (x *ControlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1670,7 +1881,7 @@ func (x *ControlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlResponse.ProtoReflect.Descriptor instead.
 func (*ControlResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{19}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ControlResponse) GetModule() *Module {
@@ -1691,7 +1902,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1703,7 +1914,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1716,7 +1927,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{20}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteRequest) GetName() string {
@@ -1735,7 +1946,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1958,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1971,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{21}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{23}
 }
 
 // GetRequest selects a module to read.
@@ -1774,7 +1985,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +1997,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +2010,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{22}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetRequest) GetName() string {
@@ -1820,7 +2031,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +2043,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +2056,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{23}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetResponse) GetModule() *Module {
@@ -1864,7 +2075,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1876,7 +2087,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1889,7 +2100,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{24}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{26}
 }
 
 // ListResponse is the result of List.
@@ -1900,14 +2111,16 @@ type ListResponse struct {
 	// All bundles, sorted by digest.
 	Bundles []*Bundle `protobuf:"bytes,2,rep,name=bundles,proto3" json:"bundles,omitempty"`
 	// The revision of the cluster state that was read.
-	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// All questions, sorted by ID.
+	Questions     []*Question `protobuf:"bytes,4,rep,name=questions,proto3" json:"questions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1919,7 +2132,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1932,7 +2145,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{25}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListResponse) GetModules() []*Module {
@@ -1956,6 +2169,260 @@ func (x *ListResponse) GetRevision() uint64 {
 	return 0
 }
 
+func (x *ListResponse) GetQuestions() []*Question {
+	if x != nil {
+		return x.Questions
+	}
+	return nil
+}
+
+// AskRequest selects the rows that a user wants to watch. It needs a namespace, a workload or a pod.
+type AskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Chosen by the caller: a UUID.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Set in every call but the first.
+	Renew bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
+	// The module name.
+	Module string `protobuf:"bytes,3,opt,name=module,proto3" json:"module,omitempty"`
+	// Parameters of the built-in module.
+	Params map[string]string `protobuf:"bytes,4,rep,name=params,proto3" json:"params,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Empty selects every namespace that has the workload or pod, and that the caller may observe.
+	Namespace string `protobuf:"bytes,5,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The name of a workload, or empty for all.
+	Workload string `protobuf:"bytes,6,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The name of a pod, which stands for its workload.
+	Pod string `protobuf:"bytes,7,opt,name=pod,proto3" json:"pod,omitempty"`
+	// How long the caller means to watch, if it knows.
+	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AskRequest) Reset() {
+	*x = AskRequest{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AskRequest) ProtoMessage() {}
+
+func (x *AskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AskRequest.ProtoReflect.Descriptor instead.
+func (*AskRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *AskRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *AskRequest) GetRenew() bool {
+	if x != nil {
+		return x.Renew
+	}
+	return false
+}
+
+func (x *AskRequest) GetModule() string {
+	if x != nil {
+		return x.Module
+	}
+	return ""
+}
+
+func (x *AskRequest) GetParams() map[string]string {
+	if x != nil {
+		return x.Params
+	}
+	return nil
+}
+
+func (x *AskRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *AskRequest) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *AskRequest) GetPod() string {
+	if x != nil {
+		return x.Pod
+	}
+	return ""
+}
+
+func (x *AskRequest) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
+// AskResponse is the result of Ask.
+type AskResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unset if there is nothing to start, because a deployment has the rows or the module is not built in.
+	Question *Question `protobuf:"bytes,1,opt,name=question,proto3" json:"question,omitempty"`
+	// Says why the module cannot run for some selected pod, if there is one.
+	Omission      string `protobuf:"bytes,2,opt,name=omission,proto3" json:"omission,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AskResponse) Reset() {
+	*x = AskResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AskResponse) ProtoMessage() {}
+
+func (x *AskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AskResponse.ProtoReflect.Descriptor instead.
+func (*AskResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *AskResponse) GetQuestion() *Question {
+	if x != nil {
+		return x.Question
+	}
+	return nil
+}
+
+func (x *AskResponse) GetOmission() string {
+	if x != nil {
+		return x.Omission
+	}
+	return ""
+}
+
+// EndQuestionRequest selects a question.
+type EndQuestionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The question's ID.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndQuestionRequest) Reset() {
+	*x = EndQuestionRequest{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndQuestionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndQuestionRequest) ProtoMessage() {}
+
+func (x *EndQuestionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndQuestionRequest.ProtoReflect.Descriptor instead.
+func (*EndQuestionRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *EndQuestionRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// EndQuestionResponse is the result of EndQuestion.
+type EndQuestionResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndQuestionResponse) Reset() {
+	*x = EndQuestionResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndQuestionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndQuestionResponse) ProtoMessage() {}
+
+func (x *EndQuestionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndQuestionResponse.ProtoReflect.Descriptor instead.
+func (*EndQuestionResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{31}
+}
+
 var File_trivet_module_v1_module_proto protoreflect.FileDescriptor
 
 const file_trivet_module_v1_module_proto_rawDesc = "" +
@@ -1968,7 +2435,7 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\tR\aversion\x12\x16\n" +
 	"\x06signer\x18\x05 \x01(\tR\x06signer\x12\x1b\n" +
 	"\tpushed_by\x18\x06 \x01(\tR\bpushedBy\x127\n" +
-	"\tpush_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bpushTime\"\xb0\x04\n" +
+	"\tpush_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bpushTime\"\x96\x05\n" +
 	"\x06Module\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bdeployed\x18\x02 \x01(\bR\bdeployed\x12\x16\n" +
@@ -1978,11 +2445,31 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\tinstances\x18\x06 \x03(\v2\x1a.trivet.module.v1.InstanceR\tinstances\x123\n" +
 	"\arollout\x18\a \x01(\v2\x19.trivet.module.v1.RolloutR\arollout\x12D\n" +
 	"\x10earlier_rollouts\x18\b \x03(\v2\x19.trivet.module.v1.RolloutR\x0fearlierRollouts\x12B\n" +
-	"\bversions\x18\t \x03(\v2&.trivet.module.v1.Module.VersionsEntryR\bversions\x1a;\n" +
+	"\bversions\x18\t \x03(\v2&.trivet.module.v1.Module.VersionsEntryR\bversions\x12-\n" +
+	"\x05scope\x18\n" +
+	" \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x125\n" +
+	"\bend_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rVersionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"E\n" +
+	"\x05Scope\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x01 \x03(\tR\n" +
+	"namespaces\x12\x1c\n" +
+	"\tworkloads\x18\x02 \x03(\tR\tworkloads\"\xc8\x02\n" +
+	"\bQuestion\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06module\x18\x02 \x01(\tR\x06module\x12>\n" +
+	"\x06params\x18\x03 \x03(\v2&.trivet.module.v1.Question.ParamsEntryR\x06params\x12-\n" +
+	"\x05scope\x18\x04 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x12\x14\n" +
+	"\x05nodes\x18\x05 \x03(\tR\x05nodes\x12\x1d\n" +
+	"\n" +
+	"created_by\x18\x06 \x01(\tR\tcreatedBy\x125\n" +
+	"\bend_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x1a9\n" +
+	"\vParamsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x02\n" +
 	"\bInstance\x12\x12\n" +
@@ -1994,7 +2481,7 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\battempts\x18\x06 \x01(\rR\battempts\x12;\n" +
 	"\vassign_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"assignTime\x12\x14\n" +
-	"\x05table\x18\b \x01(\tR\x05table\"\x99\x05\n" +
+	"\x05table\x18\b \x01(\tR\x05table\"\x8c\x06\n" +
 	"\aRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x124\n" +
@@ -2012,7 +2499,9 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\bend_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x126\n" +
 	"\tbake_time\x18\f \x01(\v2\x19.google.protobuf.DurationR\bbakeTime\x12\x1a\n" +
 	"\brollback\x18\r \x01(\bR\brollback\x12\x16\n" +
-	"\x06silent\x18\x0e \x01(\bR\x06silent\x1aB\n" +
+	"\x06silent\x18\x0e \x01(\bR\x06silent\x12-\n" +
+	"\x05scope\x18\x0f \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x12B\n" +
+	"\x0fmodule_end_time\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\rmoduleEndTime\x1aB\n" +
 	"\x14PreflightErrorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x03\n" +
@@ -2064,13 +2553,15 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"local_only\x18\x02 \x01(\bR\tlocalOnly\"@\n" +
 	"\fPullResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1c\n" +
-	"\tsignature\x18\x02 \x01(\fR\tsignature\"\x97\x02\n" +
+	"\tsignature\x18\x02 \x01(\fR\tsignature\"\xfd\x02\n" +
 	"\rDeployRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12I\n" +
 	"\bselector\x18\x03 \x03(\v2-.trivet.module.v1.DeployRequest.SelectorEntryR\bselector\x126\n" +
 	"\bstrategy\x18\x04 \x01(\v2\x1a.trivet.module.v1.StrategyR\bstrategy\x12\x1a\n" +
-	"\brollback\x18\x05 \x01(\bR\brollback\x1a;\n" +
+	"\brollback\x18\x05 \x01(\bR\brollback\x12-\n" +
+	"\x05scope\x18\x06 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\x125\n" +
+	"\bduration\x18\a \x01(\v2\x19.google.protobuf.DurationR\bduration\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
@@ -2093,11 +2584,31 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"?\n" +
 	"\vGetResponse\x120\n" +
 	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"\r\n" +
-	"\vListRequest\"\x92\x01\n" +
+	"\vListRequest\"\xcc\x01\n" +
 	"\fListResponse\x122\n" +
 	"\amodules\x18\x01 \x03(\v2\x18.trivet.module.v1.ModuleR\amodules\x122\n" +
 	"\abundles\x18\x02 \x03(\v2\x18.trivet.module.v1.BundleR\abundles\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision*\xd8\x01\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x128\n" +
+	"\tquestions\x18\x04 \x03(\v2\x1a.trivet.module.v1.QuestionR\tquestions\"\xca\x02\n" +
+	"\n" +
+	"AskRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05renew\x18\x02 \x01(\bR\x05renew\x12\x16\n" +
+	"\x06module\x18\x03 \x01(\tR\x06module\x12@\n" +
+	"\x06params\x18\x04 \x03(\v2(.trivet.module.v1.AskRequest.ParamsEntryR\x06params\x12\x1c\n" +
+	"\tnamespace\x18\x05 \x01(\tR\tnamespace\x12\x1a\n" +
+	"\bworkload\x18\x06 \x01(\tR\bworkload\x12\x10\n" +
+	"\x03pod\x18\a \x01(\tR\x03pod\x125\n" +
+	"\bduration\x18\b \x01(\v2\x19.google.protobuf.DurationR\bduration\x1a9\n" +
+	"\vParamsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"a\n" +
+	"\vAskResponse\x126\n" +
+	"\bquestion\x18\x01 \x01(\v2\x1a.trivet.module.v1.QuestionR\bquestion\x12\x1a\n" +
+	"\bomission\x18\x02 \x01(\tR\bomission\"$\n" +
+	"\x12EndQuestionRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x15\n" +
+	"\x13EndQuestionResponse*\xd8\x01\n" +
 	"\rInstanceState\x12\x1e\n" +
 	"\x1aINSTANCE_STATE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16INSTANCE_STATE_PENDING\x10\x01\x12\x1b\n" +
@@ -2128,80 +2639,101 @@ func file_trivet_module_v1_module_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_module_v1_module_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_module_v1_module_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_trivet_module_v1_module_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_trivet_module_v1_module_proto_goTypes = []any{
 	(InstanceState)(0),            // 0: trivet.module.v1.InstanceState
 	(RolloutState)(0),             // 1: trivet.module.v1.RolloutState
 	(*Bundle)(nil),                // 2: trivet.module.v1.Bundle
 	(*Module)(nil),                // 3: trivet.module.v1.Module
-	(*Instance)(nil),              // 4: trivet.module.v1.Instance
-	(*Rollout)(nil),               // 5: trivet.module.v1.Rollout
-	(*Counts)(nil),                // 6: trivet.module.v1.Counts
-	(*Wave)(nil),                  // 7: trivet.module.v1.Wave
-	(*Progress)(nil),              // 8: trivet.module.v1.Progress
-	(*Strategy)(nil),              // 9: trivet.module.v1.Strategy
-	(*PushRequest)(nil),           // 10: trivet.module.v1.PushRequest
-	(*PushResponse)(nil),          // 11: trivet.module.v1.PushResponse
-	(*StoreRequest)(nil),          // 12: trivet.module.v1.StoreRequest
-	(*StoreResponse)(nil),         // 13: trivet.module.v1.StoreResponse
-	(*PullRequest)(nil),           // 14: trivet.module.v1.PullRequest
-	(*PullResponse)(nil),          // 15: trivet.module.v1.PullResponse
-	(*DeployRequest)(nil),         // 16: trivet.module.v1.DeployRequest
-	(*DeployResponse)(nil),        // 17: trivet.module.v1.DeployResponse
-	(*UndeployRequest)(nil),       // 18: trivet.module.v1.UndeployRequest
-	(*UndeployResponse)(nil),      // 19: trivet.module.v1.UndeployResponse
-	(*ControlRequest)(nil),        // 20: trivet.module.v1.ControlRequest
-	(*ControlResponse)(nil),       // 21: trivet.module.v1.ControlResponse
-	(*DeleteRequest)(nil),         // 22: trivet.module.v1.DeleteRequest
-	(*DeleteResponse)(nil),        // 23: trivet.module.v1.DeleteResponse
-	(*GetRequest)(nil),            // 24: trivet.module.v1.GetRequest
-	(*GetResponse)(nil),           // 25: trivet.module.v1.GetResponse
-	(*ListRequest)(nil),           // 26: trivet.module.v1.ListRequest
-	(*ListResponse)(nil),          // 27: trivet.module.v1.ListResponse
-	nil,                           // 28: trivet.module.v1.Module.SelectorEntry
-	nil,                           // 29: trivet.module.v1.Module.VersionsEntry
-	nil,                           // 30: trivet.module.v1.Rollout.PreflightErrorsEntry
-	nil,                           // 31: trivet.module.v1.DeployRequest.SelectorEntry
-	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 33: google.protobuf.Duration
+	(*Scope)(nil),                 // 4: trivet.module.v1.Scope
+	(*Question)(nil),              // 5: trivet.module.v1.Question
+	(*Instance)(nil),              // 6: trivet.module.v1.Instance
+	(*Rollout)(nil),               // 7: trivet.module.v1.Rollout
+	(*Counts)(nil),                // 8: trivet.module.v1.Counts
+	(*Wave)(nil),                  // 9: trivet.module.v1.Wave
+	(*Progress)(nil),              // 10: trivet.module.v1.Progress
+	(*Strategy)(nil),              // 11: trivet.module.v1.Strategy
+	(*PushRequest)(nil),           // 12: trivet.module.v1.PushRequest
+	(*PushResponse)(nil),          // 13: trivet.module.v1.PushResponse
+	(*StoreRequest)(nil),          // 14: trivet.module.v1.StoreRequest
+	(*StoreResponse)(nil),         // 15: trivet.module.v1.StoreResponse
+	(*PullRequest)(nil),           // 16: trivet.module.v1.PullRequest
+	(*PullResponse)(nil),          // 17: trivet.module.v1.PullResponse
+	(*DeployRequest)(nil),         // 18: trivet.module.v1.DeployRequest
+	(*DeployResponse)(nil),        // 19: trivet.module.v1.DeployResponse
+	(*UndeployRequest)(nil),       // 20: trivet.module.v1.UndeployRequest
+	(*UndeployResponse)(nil),      // 21: trivet.module.v1.UndeployResponse
+	(*ControlRequest)(nil),        // 22: trivet.module.v1.ControlRequest
+	(*ControlResponse)(nil),       // 23: trivet.module.v1.ControlResponse
+	(*DeleteRequest)(nil),         // 24: trivet.module.v1.DeleteRequest
+	(*DeleteResponse)(nil),        // 25: trivet.module.v1.DeleteResponse
+	(*GetRequest)(nil),            // 26: trivet.module.v1.GetRequest
+	(*GetResponse)(nil),           // 27: trivet.module.v1.GetResponse
+	(*ListRequest)(nil),           // 28: trivet.module.v1.ListRequest
+	(*ListResponse)(nil),          // 29: trivet.module.v1.ListResponse
+	(*AskRequest)(nil),            // 30: trivet.module.v1.AskRequest
+	(*AskResponse)(nil),           // 31: trivet.module.v1.AskResponse
+	(*EndQuestionRequest)(nil),    // 32: trivet.module.v1.EndQuestionRequest
+	(*EndQuestionResponse)(nil),   // 33: trivet.module.v1.EndQuestionResponse
+	nil,                           // 34: trivet.module.v1.Module.SelectorEntry
+	nil,                           // 35: trivet.module.v1.Module.VersionsEntry
+	nil,                           // 36: trivet.module.v1.Question.ParamsEntry
+	nil,                           // 37: trivet.module.v1.Rollout.PreflightErrorsEntry
+	nil,                           // 38: trivet.module.v1.DeployRequest.SelectorEntry
+	nil,                           // 39: trivet.module.v1.AskRequest.ParamsEntry
+	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
 }
 var file_trivet_module_v1_module_proto_depIdxs = []int32{
-	32, // 0: trivet.module.v1.Bundle.push_time:type_name -> google.protobuf.Timestamp
-	28, // 1: trivet.module.v1.Module.selector:type_name -> trivet.module.v1.Module.SelectorEntry
-	4,  // 2: trivet.module.v1.Module.instances:type_name -> trivet.module.v1.Instance
-	5,  // 3: trivet.module.v1.Module.rollout:type_name -> trivet.module.v1.Rollout
-	5,  // 4: trivet.module.v1.Module.earlier_rollouts:type_name -> trivet.module.v1.Rollout
-	29, // 5: trivet.module.v1.Module.versions:type_name -> trivet.module.v1.Module.VersionsEntry
-	0,  // 6: trivet.module.v1.Instance.state:type_name -> trivet.module.v1.InstanceState
-	32, // 7: trivet.module.v1.Instance.assign_time:type_name -> google.protobuf.Timestamp
-	1,  // 8: trivet.module.v1.Rollout.state:type_name -> trivet.module.v1.RolloutState
-	7,  // 9: trivet.module.v1.Rollout.waves:type_name -> trivet.module.v1.Wave
-	8,  // 10: trivet.module.v1.Rollout.progress:type_name -> trivet.module.v1.Progress
-	30, // 11: trivet.module.v1.Rollout.preflight_errors:type_name -> trivet.module.v1.Rollout.PreflightErrorsEntry
-	32, // 12: trivet.module.v1.Rollout.create_time:type_name -> google.protobuf.Timestamp
-	32, // 13: trivet.module.v1.Rollout.end_time:type_name -> google.protobuf.Timestamp
-	33, // 14: trivet.module.v1.Rollout.bake_time:type_name -> google.protobuf.Duration
-	33, // 15: trivet.module.v1.Counts.duration:type_name -> google.protobuf.Duration
-	33, // 16: trivet.module.v1.Counts.over_budget:type_name -> google.protobuf.Duration
-	33, // 17: trivet.module.v1.Counts.longest_silence:type_name -> google.protobuf.Duration
-	6,  // 18: trivet.module.v1.Counts.previous:type_name -> trivet.module.v1.Counts
-	6,  // 19: trivet.module.v1.Wave.counts:type_name -> trivet.module.v1.Counts
-	33, // 20: trivet.module.v1.Strategy.bake_time:type_name -> google.protobuf.Duration
-	2,  // 21: trivet.module.v1.PushResponse.bundle:type_name -> trivet.module.v1.Bundle
-	31, // 22: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
-	9,  // 23: trivet.module.v1.DeployRequest.strategy:type_name -> trivet.module.v1.Strategy
-	3,  // 24: trivet.module.v1.DeployResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 25: trivet.module.v1.UndeployResponse.module:type_name -> trivet.module.v1.Module
-	1,  // 26: trivet.module.v1.ControlRequest.state:type_name -> trivet.module.v1.RolloutState
-	3,  // 27: trivet.module.v1.ControlResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 28: trivet.module.v1.GetResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 29: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
-	2,  // 30: trivet.module.v1.ListResponse.bundles:type_name -> trivet.module.v1.Bundle
-	31, // [31:31] is the sub-list for method output_type
-	31, // [31:31] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	40, // 0: trivet.module.v1.Bundle.push_time:type_name -> google.protobuf.Timestamp
+	34, // 1: trivet.module.v1.Module.selector:type_name -> trivet.module.v1.Module.SelectorEntry
+	6,  // 2: trivet.module.v1.Module.instances:type_name -> trivet.module.v1.Instance
+	7,  // 3: trivet.module.v1.Module.rollout:type_name -> trivet.module.v1.Rollout
+	7,  // 4: trivet.module.v1.Module.earlier_rollouts:type_name -> trivet.module.v1.Rollout
+	35, // 5: trivet.module.v1.Module.versions:type_name -> trivet.module.v1.Module.VersionsEntry
+	4,  // 6: trivet.module.v1.Module.scope:type_name -> trivet.module.v1.Scope
+	40, // 7: trivet.module.v1.Module.end_time:type_name -> google.protobuf.Timestamp
+	36, // 8: trivet.module.v1.Question.params:type_name -> trivet.module.v1.Question.ParamsEntry
+	4,  // 9: trivet.module.v1.Question.scope:type_name -> trivet.module.v1.Scope
+	40, // 10: trivet.module.v1.Question.end_time:type_name -> google.protobuf.Timestamp
+	0,  // 11: trivet.module.v1.Instance.state:type_name -> trivet.module.v1.InstanceState
+	40, // 12: trivet.module.v1.Instance.assign_time:type_name -> google.protobuf.Timestamp
+	1,  // 13: trivet.module.v1.Rollout.state:type_name -> trivet.module.v1.RolloutState
+	9,  // 14: trivet.module.v1.Rollout.waves:type_name -> trivet.module.v1.Wave
+	10, // 15: trivet.module.v1.Rollout.progress:type_name -> trivet.module.v1.Progress
+	37, // 16: trivet.module.v1.Rollout.preflight_errors:type_name -> trivet.module.v1.Rollout.PreflightErrorsEntry
+	40, // 17: trivet.module.v1.Rollout.create_time:type_name -> google.protobuf.Timestamp
+	40, // 18: trivet.module.v1.Rollout.end_time:type_name -> google.protobuf.Timestamp
+	41, // 19: trivet.module.v1.Rollout.bake_time:type_name -> google.protobuf.Duration
+	4,  // 20: trivet.module.v1.Rollout.scope:type_name -> trivet.module.v1.Scope
+	40, // 21: trivet.module.v1.Rollout.module_end_time:type_name -> google.protobuf.Timestamp
+	41, // 22: trivet.module.v1.Counts.duration:type_name -> google.protobuf.Duration
+	41, // 23: trivet.module.v1.Counts.over_budget:type_name -> google.protobuf.Duration
+	41, // 24: trivet.module.v1.Counts.longest_silence:type_name -> google.protobuf.Duration
+	8,  // 25: trivet.module.v1.Counts.previous:type_name -> trivet.module.v1.Counts
+	8,  // 26: trivet.module.v1.Wave.counts:type_name -> trivet.module.v1.Counts
+	41, // 27: trivet.module.v1.Strategy.bake_time:type_name -> google.protobuf.Duration
+	2,  // 28: trivet.module.v1.PushResponse.bundle:type_name -> trivet.module.v1.Bundle
+	38, // 29: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
+	11, // 30: trivet.module.v1.DeployRequest.strategy:type_name -> trivet.module.v1.Strategy
+	4,  // 31: trivet.module.v1.DeployRequest.scope:type_name -> trivet.module.v1.Scope
+	41, // 32: trivet.module.v1.DeployRequest.duration:type_name -> google.protobuf.Duration
+	3,  // 33: trivet.module.v1.DeployResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 34: trivet.module.v1.UndeployResponse.module:type_name -> trivet.module.v1.Module
+	1,  // 35: trivet.module.v1.ControlRequest.state:type_name -> trivet.module.v1.RolloutState
+	3,  // 36: trivet.module.v1.ControlResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 37: trivet.module.v1.GetResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 38: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
+	2,  // 39: trivet.module.v1.ListResponse.bundles:type_name -> trivet.module.v1.Bundle
+	5,  // 40: trivet.module.v1.ListResponse.questions:type_name -> trivet.module.v1.Question
+	39, // 41: trivet.module.v1.AskRequest.params:type_name -> trivet.module.v1.AskRequest.ParamsEntry
+	41, // 42: trivet.module.v1.AskRequest.duration:type_name -> google.protobuf.Duration
+	5,  // 43: trivet.module.v1.AskResponse.question:type_name -> trivet.module.v1.Question
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_trivet_module_v1_module_proto_init() }
@@ -2215,7 +2747,7 @@ func file_trivet_module_v1_module_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_module_v1_module_proto_rawDesc), len(file_trivet_module_v1_module_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   30,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

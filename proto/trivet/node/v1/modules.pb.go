@@ -33,7 +33,9 @@ type DesiredModules struct {
 	// Differs on fresh servers, whose epochs and revisions start over.
 	Lineage string `protobuf:"bytes,2,opt,name=lineage,proto3" json:"lineage,omitempty"`
 	// All modules of the cluster, by name. One that is missing has been deleted.
-	Modules       map[string]*DesiredModule `protobuf:"bytes,3,rep,name=modules,proto3" json:"modules,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Modules map[string]*DesiredModule `protobuf:"bytes,3,rep,name=modules,proto3" json:"modules,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The questions that concern the node, without their nodes and users.
+	Questions     []*v1.Question `protobuf:"bytes,4,rep,name=questions,proto3" json:"questions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -89,6 +91,13 @@ func (x *DesiredModules) GetModules() map[string]*DesiredModule {
 	return nil
 }
 
+func (x *DesiredModules) GetQuestions() []*v1.Question {
+	if x != nil {
+		return x.Questions
+	}
+	return nil
+}
+
 // DesiredModule says what one node should do about a module.
 type DesiredModule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -101,7 +110,10 @@ type DesiredModule struct {
 	// Set while a rollout waits for the node's check.
 	Preflight *Preflight `protobuf:"bytes,4,opt,name=preflight,proto3" json:"preflight,omitempty"`
 	// Nonzero while a rollout waits for the counts of the assignment.
-	CountsRound   uint64 `protobuf:"varint,5,opt,name=counts_round,json=countsRound,proto3" json:"counts_round,omitempty"`
+	CountsRound uint64 `protobuf:"varint,5,opt,name=counts_round,json=countsRound,proto3" json:"counts_round,omitempty"`
+	// When the manager will undeploy the module, in Unix nanoseconds, or zero. A node that has not
+	// heard of that a minute later stops the module by itself.
+	EndsAt        int64 `protobuf:"varint,6,opt,name=ends_at,json=endsAt,proto3" json:"ends_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -171,13 +183,22 @@ func (x *DesiredModule) GetCountsRound() uint64 {
 	return 0
 }
 
+func (x *DesiredModule) GetEndsAt() int64 {
+	if x != nil {
+		return x.EndsAt
+	}
+	return 0
+}
+
 // ModuleAssignment tells a node to run or stop a module.
 type ModuleAssignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifies the assignment. A retry has a higher one.
 	Generation uint64 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The bundle to run, or empty to stop the module.
-	Digest        string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// Whose events to record. Unset for all.
+	Scope         *v1.Scope `protobuf:"bytes,3,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,13 +247,22 @@ func (x *ModuleAssignment) GetDigest() string {
 	return ""
 }
 
+func (x *ModuleAssignment) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
 // Preflight tells a node to check a bundle without running it.
 type Preflight struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The rollout's ID.
 	Rollout string `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// The bundle to check.
-	Digest        string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// As in ModuleAssignment.
+	Scope         *v1.Scope `protobuf:"bytes,3,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -279,6 +309,13 @@ func (x *Preflight) GetDigest() string {
 		return x.Digest
 	}
 	return ""
+}
+
+func (x *Preflight) GetScope() *v1.Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
 }
 
 // ModuleReport is a message from a node's modules process to the manager.
@@ -404,7 +441,9 @@ func (*ModuleReport_Counts) isModuleReport_Report() {}
 type ModulesHello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest fence that the process has seen. The server catches up to it before responding.
-	Highest       *Fence `protobuf:"bytes,1,opt,name=highest,proto3" json:"highest,omitempty"`
+	Highest *Fence `protobuf:"bytes,1,opt,name=highest,proto3" json:"highest,omitempty"`
+	// Whether the process knows scopes. One that does not would record all pods.
+	KnowsScopes   bool `protobuf:"varint,2,opt,name=knows_scopes,json=knowsScopes,proto3" json:"knows_scopes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,6 +483,13 @@ func (x *ModulesHello) GetHighest() *Fence {
 		return x.Highest
 	}
 	return nil
+}
+
+func (x *ModulesHello) GetKnowsScopes() bool {
+	if x != nil {
+		return x.KnowsScopes
+	}
+	return false
 }
 
 // ModuleResult is the outcome of an assignment.
@@ -660,14 +706,15 @@ var File_trivet_node_v1_modules_proto protoreflect.FileDescriptor
 
 const file_trivet_node_v1_modules_proto_rawDesc = "" +
 	"\n" +
-	"\x1ctrivet/node/v1/modules.proto\x12\x0etrivet.node.v1\x1a\x1dtrivet/module/v1/module.proto\x1a\x19trivet/node/v1/node.proto\"\xf9\x01\n" +
+	"\x1ctrivet/node/v1/modules.proto\x12\x0etrivet.node.v1\x1a\x1dtrivet/module/v1/module.proto\x1a\x19trivet/node/v1/node.proto\"\xb3\x02\n" +
 	"\x0eDesiredModules\x12+\n" +
 	"\x05fence\x18\x01 \x01(\v2\x15.trivet.node.v1.FenceR\x05fence\x12\x18\n" +
 	"\alineage\x18\x02 \x01(\tR\alineage\x12E\n" +
-	"\amodules\x18\x03 \x03(\v2+.trivet.node.v1.DesiredModules.ModulesEntryR\amodules\x1aY\n" +
+	"\amodules\x18\x03 \x03(\v2+.trivet.node.v1.DesiredModules.ModulesEntryR\amodules\x128\n" +
+	"\tquestions\x18\x04 \x03(\v2\x1a.trivet.module.v1.QuestionR\tquestions\x1aY\n" +
 	"\fModulesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x123\n" +
-	"\x05value\x18\x02 \x01(\v2\x1d.trivet.node.v1.DesiredModuleR\x05value:\x028\x01\"\xf2\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x1d.trivet.node.v1.DesiredModuleR\x05value:\x028\x01\"\x8b\x02\n" +
 	"\rDesiredModule\x12'\n" +
 	"\x0fcreate_revision\x18\x01 \x01(\x04R\x0ecreateRevision\x12\x1a\n" +
 	"\bassigned\x18\x02 \x01(\bR\bassigned\x12@\n" +
@@ -675,23 +722,27 @@ const file_trivet_node_v1_modules_proto_rawDesc = "" +
 	"assignment\x18\x03 \x01(\v2 .trivet.node.v1.ModuleAssignmentR\n" +
 	"assignment\x127\n" +
 	"\tpreflight\x18\x04 \x01(\v2\x19.trivet.node.v1.PreflightR\tpreflight\x12!\n" +
-	"\fcounts_round\x18\x05 \x01(\x04R\vcountsRound\"J\n" +
+	"\fcounts_round\x18\x05 \x01(\x04R\vcountsRound\x12\x17\n" +
+	"\aends_at\x18\x06 \x01(\x03R\x06endsAt\"y\n" +
 	"\x10ModuleAssignment\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"=\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x12-\n" +
+	"\x05scope\x18\x03 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\"l\n" +
 	"\tPreflight\x12\x18\n" +
 	"\arollout\x18\x01 \x01(\tR\arollout\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xff\x01\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x12-\n" +
+	"\x05scope\x18\x03 \x01(\v2\x17.trivet.module.v1.ScopeR\x05scope\"\xff\x01\n" +
 	"\fModuleReport\x124\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1c.trivet.node.v1.ModulesHelloH\x00R\x05hello\x126\n" +
 	"\x06result\x18\x02 \x01(\v2\x1c.trivet.node.v1.ModuleResultH\x00R\x06result\x12?\n" +
 	"\tpreflight\x18\x03 \x01(\v2\x1f.trivet.node.v1.PreflightResultH\x00R\tpreflight\x126\n" +
 	"\x06counts\x18\x04 \x01(\v2\x1c.trivet.node.v1.ModuleCountsH\x00R\x06countsB\b\n" +
-	"\x06report\"?\n" +
+	"\x06report\"b\n" +
 	"\fModulesHello\x12/\n" +
-	"\ahighest\x18\x01 \x01(\v2\x15.trivet.node.v1.FenceR\ahighest\"`\n" +
+	"\ahighest\x18\x01 \x01(\v2\x15.trivet.node.v1.FenceR\ahighest\x12!\n" +
+	"\fknows_scopes\x18\x02 \x01(\bR\vknowsScopes\"`\n" +
 	"\fModuleResult\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x1e\n" +
 	"\n" +
@@ -736,26 +787,31 @@ var file_trivet_node_v1_modules_proto_goTypes = []any{
 	(*ModuleCounts)(nil),     // 8: trivet.node.v1.ModuleCounts
 	nil,                      // 9: trivet.node.v1.DesiredModules.ModulesEntry
 	(*Fence)(nil),            // 10: trivet.node.v1.Fence
-	(*v1.Counts)(nil),        // 11: trivet.module.v1.Counts
+	(*v1.Question)(nil),      // 11: trivet.module.v1.Question
+	(*v1.Scope)(nil),         // 12: trivet.module.v1.Scope
+	(*v1.Counts)(nil),        // 13: trivet.module.v1.Counts
 }
 var file_trivet_node_v1_modules_proto_depIdxs = []int32{
 	10, // 0: trivet.node.v1.DesiredModules.fence:type_name -> trivet.node.v1.Fence
 	9,  // 1: trivet.node.v1.DesiredModules.modules:type_name -> trivet.node.v1.DesiredModules.ModulesEntry
-	2,  // 2: trivet.node.v1.DesiredModule.assignment:type_name -> trivet.node.v1.ModuleAssignment
-	3,  // 3: trivet.node.v1.DesiredModule.preflight:type_name -> trivet.node.v1.Preflight
-	5,  // 4: trivet.node.v1.ModuleReport.hello:type_name -> trivet.node.v1.ModulesHello
-	6,  // 5: trivet.node.v1.ModuleReport.result:type_name -> trivet.node.v1.ModuleResult
-	7,  // 6: trivet.node.v1.ModuleReport.preflight:type_name -> trivet.node.v1.PreflightResult
-	8,  // 7: trivet.node.v1.ModuleReport.counts:type_name -> trivet.node.v1.ModuleCounts
-	10, // 8: trivet.node.v1.ModulesHello.highest:type_name -> trivet.node.v1.Fence
-	11, // 9: trivet.node.v1.ModuleCounts.counts:type_name -> trivet.module.v1.Counts
-	11, // 10: trivet.node.v1.ModuleCounts.previous:type_name -> trivet.module.v1.Counts
-	1,  // 11: trivet.node.v1.DesiredModules.ModulesEntry.value:type_name -> trivet.node.v1.DesiredModule
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	11, // 2: trivet.node.v1.DesiredModules.questions:type_name -> trivet.module.v1.Question
+	2,  // 3: trivet.node.v1.DesiredModule.assignment:type_name -> trivet.node.v1.ModuleAssignment
+	3,  // 4: trivet.node.v1.DesiredModule.preflight:type_name -> trivet.node.v1.Preflight
+	12, // 5: trivet.node.v1.ModuleAssignment.scope:type_name -> trivet.module.v1.Scope
+	12, // 6: trivet.node.v1.Preflight.scope:type_name -> trivet.module.v1.Scope
+	5,  // 7: trivet.node.v1.ModuleReport.hello:type_name -> trivet.node.v1.ModulesHello
+	6,  // 8: trivet.node.v1.ModuleReport.result:type_name -> trivet.node.v1.ModuleResult
+	7,  // 9: trivet.node.v1.ModuleReport.preflight:type_name -> trivet.node.v1.PreflightResult
+	8,  // 10: trivet.node.v1.ModuleReport.counts:type_name -> trivet.node.v1.ModuleCounts
+	10, // 11: trivet.node.v1.ModulesHello.highest:type_name -> trivet.node.v1.Fence
+	13, // 12: trivet.node.v1.ModuleCounts.counts:type_name -> trivet.module.v1.Counts
+	13, // 13: trivet.node.v1.ModuleCounts.previous:type_name -> trivet.module.v1.Counts
+	1,  // 14: trivet.node.v1.DesiredModules.ModulesEntry.value:type_name -> trivet.node.v1.DesiredModule
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_modules_proto_init() }

@@ -415,7 +415,10 @@ type WatchRequest struct {
 	Conditions []*Condition `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// Whether to accept a module or column that the node does not know yet. A missing
 	// column is NULL in conditions and is omitted from blocks.
-	AllowMissing  bool `protobuf:"varint,4,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
+	AllowMissing bool `protobuf:"varint,4,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
+	// The ID of a question from Modules.Ask, whose rows to return in place of the deployed
+	// module's. The stream fails when the question ends.
+	Question      string `protobuf:"bytes,5,opt,name=question,proto3" json:"question,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -476,6 +479,13 @@ func (x *WatchRequest) GetAllowMissing() bool {
 		return x.AllowMissing
 	}
 	return false
+}
+
+func (x *WatchRequest) GetQuestion() string {
+	if x != nil {
+		return x.Question
+	}
+	return ""
 }
 
 // WatchResponse holds the rows and changes since the previous response.
@@ -1296,14 +1306,15 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\adropped\x18\x03 \x01(\x04R\adropped\x12\x18\n" +
 	"\apending\x18\x04 \x01(\x04R\apending\x12+\n" +
 	"\x03lag\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\x9f\x01\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xbb\x01\n" +
 	"\fWatchRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
 	"\n" +
 	"conditions\x18\x03 \x03(\v2\x18.trivet.row.v1.ConditionR\n" +
 	"conditions\x12#\n" +
-	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\"\xad\x01\n" +
+	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\x12\x1a\n" +
+	"\bquestion\x18\x05 \x01(\tR\bquestion\"\xad\x01\n" +
 	"\rWatchResponse\x12*\n" +
 	"\x05block\x18\x01 \x01(\v2\x14.trivet.row.v1.BlockR\x05block\x12\x16\n" +
 	"\x06missed\x18\x02 \x01(\x04R\x06missed\x12&\n" +

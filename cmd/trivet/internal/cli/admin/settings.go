@@ -42,7 +42,7 @@ var limitFields = func() map[string]protoreflect.FieldDescriptor {
 
 // knownKeys lists the keys that do not contain the name of a node or namespace.
 var knownKeys = append(slices.Sorted(maps.Keys(limitFields)), settings.KeyLogLevel, settings.KeyPodEgress, settings.KeyAccessLease,
-	settings.KeyNodeExpiry, settings.KeyClientConfig, settings.KeyClusterInfo, settings.KeyExcludedEnvironment)
+	settings.KeyNodeExpiry, settings.KeyClientConfig, settings.KeyClusterInfo, settings.KeyExcludedEnvironment, settings.KeyQuestionLimit)
 
 var completeKeys = cli.CompleteFirstArg(cli.CompleteValues(knownKeys...))
 
@@ -161,6 +161,7 @@ func newSetCmd(a *cli.App) *cobra.Command {
   log-level/node/NODE                   The log level of one node
   log-level/workload/NAMESPACE[/NAME]   The log level for intercepted pods
   limits/NAME                           A limit; "trivet admin get" lists them
+  modules/question-limit                How long "module watch" may run a module (0: not at all)
   network/pod-egress                    Subnets outside the cluster that users may reach
   nodes/access-lease                    How long a disconnected node keeps serving users
   nodes/expire-after                    When a disconnected node is deleted (0: never)

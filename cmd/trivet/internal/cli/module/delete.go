@@ -22,7 +22,8 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 		Short:      "Remove a module from all nodes",
 		SuggestFor: []string{"undeploy", "stop", "remove", "rm", "uninstall"},
 		Long: `Stop a module on all nodes, and cancel its rollout if it has one. Disconnected
-nodes stop the module when they reconnect.
+nodes stop the module when they reconnect. This also ends the commands that run
+the module with "module watch".
 
 You can query the module's rows until they expire, and their export to
 PostgreSQL continues. To start the module again, run
@@ -43,8 +44,21 @@ Requires the operator role.`,
 	purge := withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
 		return deleteStopped(ctx, a, api, args[0])
 	})
+	var ended int
+	endWatches := withModules(a, func(ctx context.Context, api modulesAPI, args []string) (err error) {
+		ended, err = endQuestions(ctx, api, args[0])
+		return err
+	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := endWatches(cmd, args); err != nil {
+			return err
+		}
+		if ended > 0 {
+			a.Printer().Notef("Commands that were running the module and have ended: %d", ended)
+		}
 		switch err := stop(cmd, args); {
+		case ended > 0 && errs.Code(err) == codes.NotFound && !*force:
+			return nil
 		case *force && (err == nil || errs.Code(err) == codes.NotFound): // a module that was only pushed has nothing to stop
 			return purge(cmd, args)
 		case err != nil:
@@ -54,6 +68,21 @@ Requires the operator role.`,
 		return nil
 	}
 	return cmd
+}
+
+// endQuestions ends the questions of a module, and returns their number.
+func endQuestions(ctx context.Context, api modulesAPI, module string) (n int, _ error) {
+	res, err := api.List(ctx, new(modulev1.ListRequest))
+	for _, q := range res.GetQuestions() {
+		if q.GetModule() == module && err == nil {
+			_, err = api.EndQuestion(ctx, &modulev1.EndQuestionRequest{Id: q.GetId()})
+			n++
+		}
+	}
+	if errs.Code(err) == codes.PermissionDenied {
+		return 0, nil // Undeploy names the role that suffices
+	}
+	return n, err
 }
 
 // deleteStopped deletes a stopped module, and reports the rows that were lost before their export.

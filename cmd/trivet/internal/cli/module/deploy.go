@@ -37,6 +37,10 @@ module that "module delete" has stopped, with the same parameters and nodes.
 A built-in module that is running gets this release's version. It keeps its
 nodes and each parameter, unless you give --on or that --param.
 
+The module records all processes of its nodes, unless you limit it with -n,
+--namespaces or -w. It keeps that scope until you set another, or remove it with
+-A. With --for, the servers stop the module after that time.
+
 First, every node loads the module without running it (the pre-flight check).
 Then the nodes are updated, in waves if you set --waves. Disconnected nodes are
 updated when they reconnect.
@@ -54,6 +58,9 @@ Requires the operator role.` + SourceHelp,
 		Example: `  # Deploy a built-in module to all nodes
   trivet module deploy exec-snoop
 
+  # Record the files that one workload opens, for a day
+  trivet module deploy open-snoop -n shop -w checkout --for 1d
+
   # Deploy to 5%, 25% and then all of the nodes in zone a
   trivet module deploy ./exits --waves 5,25 --bake 10m --on zone=a`,
 		Args: cli.OneArg("a MODULE"),
@@ -68,7 +75,12 @@ Requires the operator role.` + SourceHelp,
 	flags.StringToStringVar(&req.Selector, "on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...), or with '' to all")
 	on := flags.Lookup("on")
 	on.Value = clearableLabels{on.Value, &req.Selector}
+	var limits limitFlags
+	limits.add(a, cmd)
 	withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
+		if err := limits.apply(ctx, a, cmd, api, req); err != nil {
+			return nil, nil, err
+		}
 		if n := len(*waves); n > 0 && (*waves)[n-1] < 100 {
 			*waves = append(*waves, 100)
 		}
@@ -94,8 +106,10 @@ func deploy(
 	stopped := !stored.GetDeployed() && stored.GetDigest() != ""
 	// With nothing to continue, the name of a built-in module means the version in this program.
 	builtin := slices.Contains(modules.Names(), req.GetName())
+	// Under "sudo trivet dev", that of another release would need a signature.
+	hasNothingToRetry := (!failing && !stopped) || loader.isSudoDev()
 	switch {
-	case stored == nil || (builtin && !rollingOut && !failing && !stopped):
+	case stored == nil || (builtin && !rollingOut && hasNothingToRetry):
 		err = upload(ctx, a, api, loader, req, builtin)
 	case req.Selector != nil && len(req.GetSelector()) == 0:
 		req.Digest = stored.GetDigest() // without one, the server keeps the nodes
@@ -104,6 +118,9 @@ func deploy(
 		return nil, nil, err
 	}
 	res, err := api.Deploy(ctx, req)
+	if err == nil {
+		err = checkLimited(ctx, api, req, res.GetModule())
+	}
 	if startedNone := !rollingOut && res.GetModule().GetRollout().GetId() == stored.GetRollout().GetId(); startedNone {
 		return res.GetModule(), (*waiter).waitForRetry, err
 	}

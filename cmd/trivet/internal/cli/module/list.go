@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -35,12 +36,25 @@ func showModule(a *cli.App, m *modulev1.Module) error {
 	} else if aborted || rolledBack {
 		text = "back at version " + modview.NameVersion(m, m.GetDigest())
 	}
+	if v.Scope != "" && m.GetDeployed() {
+		text += " for " + v.Scope
+	}
+	if v.Until != nil {
+		text += " until " + formatEnd(v)
+	}
 	if modview.InProgress(r) {
 		text += "; " + v.Rollout
 	} else if len(counts) > 0 {
 		text += " (nodes: " + strings.Join(counts, ", ") + ")"
 	}
 	return a.Printer().Resultf(v, "module %s is %s", v.Name, text)
+}
+
+func formatEnd(v modview.Module) string {
+	if v.Until == nil {
+		return ""
+	}
+	return v.Until.Local().Format("Jan 2 15:04 MST")
 }
 
 func nodeCountColumn(name string, states ...string) render.Column[modview.Module] {
@@ -74,13 +88,23 @@ var listColumns = []render.Column[modview.Module]{
 	{Name: "DIGEST", Wide: true, Value: func(v modview.Module) string { return v.Digest }},
 }
 
+// limitColumns follow listColumns if any module has a scope or an end.
+var limitColumns = []render.Column[modview.Module]{
+	{Name: "SCOPE", MaxWidth: 56, Value: func(v modview.Module) string { return v.Scope }},
+	{Name: "UNTIL", Value: formatEnd},
+}
+
 func newListCmd(a *cli.App) *cobra.Command {
 	list := withModules(a, func(ctx context.Context, api modulesAPI, _ []string) error {
 		res, err := api.List(ctx, new(modulev1.ListRequest))
 		if err != nil {
 			return err
 		}
-		return render.List(a.Printer(), render.Map(res.GetModules(), modview.NewModule), res.GetRevision(), "modules", listColumns)
+		all, columns := modview.ListModules(res), listColumns
+		if slices.ContainsFunc(all, func(v modview.Module) bool { return v.Scope != "" || v.Until != nil }) {
+			columns = slices.Concat(columns, limitColumns)
+		}
+		return render.List(a.Printer(), all, res.GetRevision(), "modules", columns)
 	})
 	return &cobra.Command{
 		Use:        "list",
@@ -90,6 +114,9 @@ func newListCmd(a *cli.App) *cobra.Command {
 		Long: `For each module in the cluster, show its latest rollout and the number of nodes
 in each state. The state "absent" means that a node is disconnected. The node is
 updated when it reconnects.
+
+A built-in module that runs only for a user's "module watch" has the state
+"watched", and a line for each such command.
 
 Long messages are shortened. To see them in full, use -o yaml, which lists only
 the modules in the cluster.

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/gadget"
@@ -148,17 +149,14 @@ func (l *Loader) load(ctx context.Context, name string) (*modbundle.Bundle, []by
 func (l *Loader) parseFlags() (err error) {
 	o := &l.options.Overrides
 	if len(l.params)+len(l.mapSizes) > 0 {
-		o.Params, o.MapSizes = make(map[string]modbundle.Literal), make(map[string]uint32)
+		o.MapSizes = make(map[string]uint32)
+		o.Params, err = modview.ParseParams[modbundle.Literal](l.params)
+		if err != nil {
+			return err
+		}
 	}
 	for i, target := range o.Targets {
 		o.Targets[i] = useAddress(target)
-	}
-	for _, pair := range l.params {
-		name, value, ok := strings.Cut(pair, "=")
-		if !ok {
-			return render.Usagef("--param %s: want NAME=VALUE", pair)
-		}
-		o.Params[name] = modbundle.Literal(value)
 	}
 	for _, pair := range l.mapSizes {
 		name, value, _ := strings.Cut(pair, "=")

@@ -32,10 +32,16 @@ func (l *Loader) allowSudo(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
+// isSudoDev reports whether the cluster is one of "sudo trivet dev".
+func (l *Loader) isSudoDev() bool {
+	dir := l.app.DevDir()
+	_, err := os.Stat(devdir.ModuleKey(dir))
+	return dir != "" && err == nil
+}
+
 // signForDev returns the signature that a cluster of "sudo trivet dev" needs, and otherwise signature.
 func (l *Loader) signForDev(b *modbundle.Bundle, digest modbundle.Digest, signature []byte) ([]byte, error) {
-	dir := l.app.DevDir()
-	if _, err := os.Stat(devdir.ModuleKey(dir)); dir == "" || err != nil || modules.IsBuiltin(b) {
+	if !l.isSudoDev() || modules.IsBuiltin(b) {
 		return signature, nil
 	}
 	if l.devKey == nil {

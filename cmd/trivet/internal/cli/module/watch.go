@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -14,10 +15,12 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
+	"trivet/internal/module/modscope"
 	"trivet/internal/output/render"
 	"trivet/internal/rows/rowprint"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/profiling"
+	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/rowset"
 )
 
@@ -31,6 +34,10 @@ func newWatchCmd(a *cli.App) *cobra.Command {
 stored output instead. To select one of several tables, join the names of the
 module and the table with an underscore, as in requests_pods.
 
+A built-in module need not be deployed. With -w or -n, the command then runs it
+for those pods only, until the command ends or for at most an hour. Its rows are
+not stored. With --param, it does so even if the module is deployed.
+
 Histograms are summed over time and nodes, and then drawn. To print their rows
 instead, use -o jsonl. To save stacks as a profile, use --save. To aggregate
 other rows, use "trivet sql".
@@ -41,7 +48,8 @@ error.
 
 You see the rows of the workloads for which you have the "observe" permission.
 With the operator or debug role, you see all rows.`,
-		Example: `  trivet module watch exec-snoop -n shop -w checkout
+		Example: `  trivet module watch dns-snoop -w checkout --filter rcode=NXDOMAIN
+  trivet module watch open-snoop -n shop --param failed_only=true
   trivet module watch exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module watch runq-latency --since 10m --by workload
   trivet module watch off-cpu --since 1h --for 10m --save waits.html`,
@@ -50,6 +58,7 @@ With the operator or debug role, you see all rows.`,
 	}
 	w.flags.add(a, cmd)
 	w.output.Add(cmd)
+	cmd.Flags().StringArrayVar(&w.params, "param", nil, "Set a parameter of the module, as `NAME=VALUE` (repeatable)")
 	return cmd
 }
 
@@ -91,10 +100,13 @@ type rowWatch struct {
 	app    *cli.App
 	flags  scopeFlags
 	output OutputFlags
+	params []string
 
 	printer *rowprint.Printer
 	// observed is set once the module is known to run on any node.
 	observed bool
+	// question is nil unless the module runs for this command.
+	question *modulev1.Question
 	notices  *modview.Notices
 }
 
@@ -107,6 +119,8 @@ func (w *rowWatch) run(cmd *cobra.Command, args []string) (err error) {
 		return err
 	case live:
 		return w.follow(cmd, args)
+	case len(w.params) > 0:
+		return render.Usagef("--param cannot change the stored rows that --since selects")
 	case w.output.Duration > 0:
 		w.flags.scope.Until = w.flags.scope.Since.Add(w.output.Duration)
 	}
@@ -135,7 +149,8 @@ func (w *rowWatch) scan(ctx context.Context, r *rows.Reader, module string) erro
 func (w *rowWatch) follow(cmd *cobra.Command, args []string) error {
 	ctx := cmd.Context()
 	conditions, err := w.flags.filters.Conditions(w.app)
-	if err := cmp.Or(w.app.RequireStreamingFormat(cmd), err); err != nil {
+	params, paramErr := modview.ParseParams[string](w.params)
+	if err := cmp.Or(w.app.RequireStreamingFormat(cmd), err, paramErr); err != nil {
 		return err
 	}
 	r, err := newRowReader(ctx, w.app, cmd, args, w.flags.nodes)
@@ -144,7 +159,6 @@ func (w *rowWatch) follow(cmd *cobra.Command, args []string) error {
 	}
 	defer r.Pool.Close()
 	w.notices = modview.NewNotices(args[0], w.app.Printer().Notef)
-	w.flags.filters.warnIfUnknown(ctx, w.app, r)
 	if w.output.Duration > 0 {
 		// A deadline would reach the nodes, whose streams could then fail first.
 		var cancel context.CancelCauseFunc
@@ -152,22 +166,36 @@ func (w *rowWatch) follow(cmd *cobra.Command, args []string) error {
 		defer cancel(nil)
 		defer time.AfterFunc(w.output.Duration, func() { cancel(rowprint.ErrLimit) }).Stop()
 	}
-	err = r.Watch(ctx, rows.WatchRequest{Module: args[0], Columns: w.output.Columns, Conditions: conditions}, w.handleEvent)
+	req := rows.WatchRequest{Module: args[0], Columns: w.output.Columns, Conditions: conditions, Params: params, Duration: w.output.Duration}
+	warnIfUnknown := sync.OnceFunc(func() { w.flags.filters.warnIfUnknown(ctx, w.app, r) })
+	err = r.Watch(ctx, req, func(e rows.Event) error {
+		w.question = cmp.Or(e.Question, w.question)
+		if w.question == nil { // a question is refused for an unknown workload
+			warnIfUnknown()
+		}
+		return w.handleEvent(e)
+	})
 	closeErr := w.printer.Close()
 	switch {
 	case cmd.Context().Err() != nil:
 		return cmp.Or[error](closeErr, cli.ExitStatus(render.ExitCode(context.Cause(cmd.Context()))))
 	case !errors.Is(err, rowprint.ErrLimit):
 		return err
+	case !w.observed && w.question != nil:
+		return errs.Errorf(codes.Unavailable, "module %s did not start on any node in that time", args[0]).
+			WithHint("check with 'trivet list' that the workload has a pod")
 	case !w.observed:
 		return errs.Errorf(codes.Unavailable, "module %s was not running on any reachable node", args[0]).
-			WithHint("an operator can see the deployed modules with 'trivet module list'")
+			WithHint("add -w or -n to run a built-in module; an operator can see the deployed ones with 'trivet module list'")
 	}
 	return closeErr
 }
 
 func (w *rowWatch) handleEvent(e rows.Event) error {
 	w.notices.Report(e)
+	if q := w.question; q != nil && e.Ready {
+		w.app.Printer().Notef("Running %s for %s. Press Ctrl-C to stop.", q.GetModule(), modscope.Describe(q.GetScope()))
+	}
 	w.observed = w.observed || e.State.GetRunning() || e.Block.Len > 0
 	if len(e.Block.Columns) == 0 {
 		return nil

@@ -7,6 +7,7 @@
 #define TRIVET_TASK_H
 
 #include "trivet.h"
+#include "trivet/scope.h"
 
 /* KERNEL marks a partial declaration of a kernel struct. The loader finds its fields by
  * name, and ignores a ___suffix of the struct's name. */
@@ -56,6 +57,16 @@ static __always_inline trivet_pid current_pid(void)
 static __always_inline trivet_cgroup task_cgroup(struct task_struct *task)
 {
 	return BPF_CORE_READ(task, cgroups, dfl_cgrp, kn, id);
+}
+
+static __always_inline bool skips_current(void)
+{
+	return trivet_has_scope && trivet_skips(bpf_get_current_cgroup_id(), current_pid());
+}
+
+static __always_inline bool skips_task(struct task_struct *task)
+{
+	return trivet_has_scope && trivet_skips(task_cgroup(task), BPF_CORE_READ(task, tgid));
 }
 
 /* read_command reads the name of the task's process. Its threads may have other names. */

@@ -27,7 +27,7 @@ var File_trivet_module_v1_modulesvc_module_service_proto protoreflect.FileDescri
 
 const file_trivet_module_v1_modulesvc_module_service_proto_rawDesc = "" +
 	"\n" +
-	"/trivet/module/v1/modulesvc/module_service.proto\x12\x10trivet.module.v1\x1a\x1dtrivet/module/v1/module.proto2\xf7\x05\n" +
+	"/trivet/module/v1/modulesvc/module_service.proto\x12\x10trivet.module.v1\x1a\x1dtrivet/module/v1/module.proto2\x97\a\n" +
 	"\aModules\x12G\n" +
 	"\x04Push\x12\x1d.trivet.module.v1.PushRequest\x1a\x1e.trivet.module.v1.PushResponse(\x01\x12J\n" +
 	"\x05Store\x12\x1e.trivet.module.v1.StoreRequest\x1a\x1f.trivet.module.v1.StoreResponse(\x01\x12G\n" +
@@ -38,27 +38,33 @@ const file_trivet_module_v1_modulesvc_module_service_proto_rawDesc = "" +
 	"\x06Delete\x12\x1f.trivet.module.v1.DeleteRequest\x1a .trivet.module.v1.DeleteResponse\x12B\n" +
 	"\x03Get\x12\x1c.trivet.module.v1.GetRequest\x1a\x1d.trivet.module.v1.GetResponse\x12F\n" +
 	"\x05Watch\x12\x1c.trivet.module.v1.GetRequest\x1a\x1d.trivet.module.v1.GetResponse0\x01\x12E\n" +
-	"\x04List\x12\x1d.trivet.module.v1.ListRequest\x1a\x1e.trivet.module.v1.ListResponseB3Z1trivet/proto/trivet/module/v1/modulesvc;modulesvcb\x06proto3"
+	"\x04List\x12\x1d.trivet.module.v1.ListRequest\x1a\x1e.trivet.module.v1.ListResponse\x12B\n" +
+	"\x03Ask\x12\x1c.trivet.module.v1.AskRequest\x1a\x1d.trivet.module.v1.AskResponse\x12Z\n" +
+	"\vEndQuestion\x12$.trivet.module.v1.EndQuestionRequest\x1a%.trivet.module.v1.EndQuestionResponseB3Z1trivet/proto/trivet/module/v1/modulesvc;modulesvcb\x06proto3"
 
 var file_trivet_module_v1_modulesvc_module_service_proto_goTypes = []any{
-	(*v1.PushRequest)(nil),      // 0: trivet.module.v1.PushRequest
-	(*v1.StoreRequest)(nil),     // 1: trivet.module.v1.StoreRequest
-	(*v1.PullRequest)(nil),      // 2: trivet.module.v1.PullRequest
-	(*v1.DeployRequest)(nil),    // 3: trivet.module.v1.DeployRequest
-	(*v1.UndeployRequest)(nil),  // 4: trivet.module.v1.UndeployRequest
-	(*v1.ControlRequest)(nil),   // 5: trivet.module.v1.ControlRequest
-	(*v1.DeleteRequest)(nil),    // 6: trivet.module.v1.DeleteRequest
-	(*v1.GetRequest)(nil),       // 7: trivet.module.v1.GetRequest
-	(*v1.ListRequest)(nil),      // 8: trivet.module.v1.ListRequest
-	(*v1.PushResponse)(nil),     // 9: trivet.module.v1.PushResponse
-	(*v1.StoreResponse)(nil),    // 10: trivet.module.v1.StoreResponse
-	(*v1.PullResponse)(nil),     // 11: trivet.module.v1.PullResponse
-	(*v1.DeployResponse)(nil),   // 12: trivet.module.v1.DeployResponse
-	(*v1.UndeployResponse)(nil), // 13: trivet.module.v1.UndeployResponse
-	(*v1.ControlResponse)(nil),  // 14: trivet.module.v1.ControlResponse
-	(*v1.DeleteResponse)(nil),   // 15: trivet.module.v1.DeleteResponse
-	(*v1.GetResponse)(nil),      // 16: trivet.module.v1.GetResponse
-	(*v1.ListResponse)(nil),     // 17: trivet.module.v1.ListResponse
+	(*v1.PushRequest)(nil),         // 0: trivet.module.v1.PushRequest
+	(*v1.StoreRequest)(nil),        // 1: trivet.module.v1.StoreRequest
+	(*v1.PullRequest)(nil),         // 2: trivet.module.v1.PullRequest
+	(*v1.DeployRequest)(nil),       // 3: trivet.module.v1.DeployRequest
+	(*v1.UndeployRequest)(nil),     // 4: trivet.module.v1.UndeployRequest
+	(*v1.ControlRequest)(nil),      // 5: trivet.module.v1.ControlRequest
+	(*v1.DeleteRequest)(nil),       // 6: trivet.module.v1.DeleteRequest
+	(*v1.GetRequest)(nil),          // 7: trivet.module.v1.GetRequest
+	(*v1.ListRequest)(nil),         // 8: trivet.module.v1.ListRequest
+	(*v1.AskRequest)(nil),          // 9: trivet.module.v1.AskRequest
+	(*v1.EndQuestionRequest)(nil),  // 10: trivet.module.v1.EndQuestionRequest
+	(*v1.PushResponse)(nil),        // 11: trivet.module.v1.PushResponse
+	(*v1.StoreResponse)(nil),       // 12: trivet.module.v1.StoreResponse
+	(*v1.PullResponse)(nil),        // 13: trivet.module.v1.PullResponse
+	(*v1.DeployResponse)(nil),      // 14: trivet.module.v1.DeployResponse
+	(*v1.UndeployResponse)(nil),    // 15: trivet.module.v1.UndeployResponse
+	(*v1.ControlResponse)(nil),     // 16: trivet.module.v1.ControlResponse
+	(*v1.DeleteResponse)(nil),      // 17: trivet.module.v1.DeleteResponse
+	(*v1.GetResponse)(nil),         // 18: trivet.module.v1.GetResponse
+	(*v1.ListResponse)(nil),        // 19: trivet.module.v1.ListResponse
+	(*v1.AskResponse)(nil),         // 20: trivet.module.v1.AskResponse
+	(*v1.EndQuestionResponse)(nil), // 21: trivet.module.v1.EndQuestionResponse
 }
 var file_trivet_module_v1_modulesvc_module_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.module.v1.Modules.Push:input_type -> trivet.module.v1.PushRequest
@@ -71,18 +77,22 @@ var file_trivet_module_v1_modulesvc_module_service_proto_depIdxs = []int32{
 	7,  // 7: trivet.module.v1.Modules.Get:input_type -> trivet.module.v1.GetRequest
 	7,  // 8: trivet.module.v1.Modules.Watch:input_type -> trivet.module.v1.GetRequest
 	8,  // 9: trivet.module.v1.Modules.List:input_type -> trivet.module.v1.ListRequest
-	9,  // 10: trivet.module.v1.Modules.Push:output_type -> trivet.module.v1.PushResponse
-	10, // 11: trivet.module.v1.Modules.Store:output_type -> trivet.module.v1.StoreResponse
-	11, // 12: trivet.module.v1.Modules.Pull:output_type -> trivet.module.v1.PullResponse
-	12, // 13: trivet.module.v1.Modules.Deploy:output_type -> trivet.module.v1.DeployResponse
-	13, // 14: trivet.module.v1.Modules.Undeploy:output_type -> trivet.module.v1.UndeployResponse
-	14, // 15: trivet.module.v1.Modules.Control:output_type -> trivet.module.v1.ControlResponse
-	15, // 16: trivet.module.v1.Modules.Delete:output_type -> trivet.module.v1.DeleteResponse
-	16, // 17: trivet.module.v1.Modules.Get:output_type -> trivet.module.v1.GetResponse
-	16, // 18: trivet.module.v1.Modules.Watch:output_type -> trivet.module.v1.GetResponse
-	17, // 19: trivet.module.v1.Modules.List:output_type -> trivet.module.v1.ListResponse
-	10, // [10:20] is the sub-list for method output_type
-	0,  // [0:10] is the sub-list for method input_type
+	9,  // 10: trivet.module.v1.Modules.Ask:input_type -> trivet.module.v1.AskRequest
+	10, // 11: trivet.module.v1.Modules.EndQuestion:input_type -> trivet.module.v1.EndQuestionRequest
+	11, // 12: trivet.module.v1.Modules.Push:output_type -> trivet.module.v1.PushResponse
+	12, // 13: trivet.module.v1.Modules.Store:output_type -> trivet.module.v1.StoreResponse
+	13, // 14: trivet.module.v1.Modules.Pull:output_type -> trivet.module.v1.PullResponse
+	14, // 15: trivet.module.v1.Modules.Deploy:output_type -> trivet.module.v1.DeployResponse
+	15, // 16: trivet.module.v1.Modules.Undeploy:output_type -> trivet.module.v1.UndeployResponse
+	16, // 17: trivet.module.v1.Modules.Control:output_type -> trivet.module.v1.ControlResponse
+	17, // 18: trivet.module.v1.Modules.Delete:output_type -> trivet.module.v1.DeleteResponse
+	18, // 19: trivet.module.v1.Modules.Get:output_type -> trivet.module.v1.GetResponse
+	18, // 20: trivet.module.v1.Modules.Watch:output_type -> trivet.module.v1.GetResponse
+	19, // 21: trivet.module.v1.Modules.List:output_type -> trivet.module.v1.ListResponse
+	20, // 22: trivet.module.v1.Modules.Ask:output_type -> trivet.module.v1.AskResponse
+	21, // 23: trivet.module.v1.Modules.EndQuestion:output_type -> trivet.module.v1.EndQuestionResponse
+	12, // [12:24] is the sub-list for method output_type
+	0,  // [0:12] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

@@ -22,16 +22,18 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Modules_Push_FullMethodName     = "/trivet.module.v1.Modules/Push"
-	Modules_Store_FullMethodName    = "/trivet.module.v1.Modules/Store"
-	Modules_Pull_FullMethodName     = "/trivet.module.v1.Modules/Pull"
-	Modules_Deploy_FullMethodName   = "/trivet.module.v1.Modules/Deploy"
-	Modules_Undeploy_FullMethodName = "/trivet.module.v1.Modules/Undeploy"
-	Modules_Control_FullMethodName  = "/trivet.module.v1.Modules/Control"
-	Modules_Delete_FullMethodName   = "/trivet.module.v1.Modules/Delete"
-	Modules_Get_FullMethodName      = "/trivet.module.v1.Modules/Get"
-	Modules_Watch_FullMethodName    = "/trivet.module.v1.Modules/Watch"
-	Modules_List_FullMethodName     = "/trivet.module.v1.Modules/List"
+	Modules_Push_FullMethodName        = "/trivet.module.v1.Modules/Push"
+	Modules_Store_FullMethodName       = "/trivet.module.v1.Modules/Store"
+	Modules_Pull_FullMethodName        = "/trivet.module.v1.Modules/Pull"
+	Modules_Deploy_FullMethodName      = "/trivet.module.v1.Modules/Deploy"
+	Modules_Undeploy_FullMethodName    = "/trivet.module.v1.Modules/Undeploy"
+	Modules_Control_FullMethodName     = "/trivet.module.v1.Modules/Control"
+	Modules_Delete_FullMethodName      = "/trivet.module.v1.Modules/Delete"
+	Modules_Get_FullMethodName         = "/trivet.module.v1.Modules/Get"
+	Modules_Watch_FullMethodName       = "/trivet.module.v1.Modules/Watch"
+	Modules_List_FullMethodName        = "/trivet.module.v1.Modules/List"
+	Modules_Ask_FullMethodName         = "/trivet.module.v1.Modules/Ask"
+	Modules_EndQuestion_FullMethodName = "/trivet.module.v1.Modules/EndQuestion"
 )
 
 // ModulesClient is the client API for Modules service.
@@ -66,8 +68,15 @@ type ModulesClient interface {
 	// state on a node changes. A slow reader skips states. The stream ends with NOT_FOUND
 	// if the module is deleted. Viewers may call it too.
 	Watch(ctx context.Context, in *v1.GetRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.GetResponse], error)
-	// List returns all modules and bundles. Viewers may call it too.
+	// List returns all modules, bundles and questions. Viewers may call it too.
 	List(ctx context.Context, in *v1.ListRequest, opts ...grpc.CallOption) (*v1.ListResponse, error)
+	// Ask starts a built-in module on the nodes that have the selected pods, unless a deployment
+	// covers them. Pass the question's ID to Rows.Watch on those nodes. The question ends after
+	// 15 seconds without a renewal, which also adds the nodes of new pods. The permission observe
+	// and the debug role suffice.
+	Ask(ctx context.Context, in *v1.AskRequest, opts ...grpc.CallOption) (*v1.AskResponse, error)
+	// EndQuestion ends a question, if it exists. Its creator may call it too.
+	EndQuestion(ctx context.Context, in *v1.EndQuestionRequest, opts ...grpc.CallOption) (*v1.EndQuestionResponse, error)
 }
 
 type modulesClient struct {
@@ -202,6 +211,26 @@ func (c *modulesClient) List(ctx context.Context, in *v1.ListRequest, opts ...gr
 	return out, nil
 }
 
+func (c *modulesClient) Ask(ctx context.Context, in *v1.AskRequest, opts ...grpc.CallOption) (*v1.AskResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.AskResponse)
+	err := c.cc.Invoke(ctx, Modules_Ask_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *modulesClient) EndQuestion(ctx context.Context, in *v1.EndQuestionRequest, opts ...grpc.CallOption) (*v1.EndQuestionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.EndQuestionResponse)
+	err := c.cc.Invoke(ctx, Modules_EndQuestion_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ModulesServer is the server API for Modules service.
 // All implementations must embed UnimplementedModulesServer
 // for forward compatibility.
@@ -234,8 +263,15 @@ type ModulesServer interface {
 	// state on a node changes. A slow reader skips states. The stream ends with NOT_FOUND
 	// if the module is deleted. Viewers may call it too.
 	Watch(*v1.GetRequest, grpc.ServerStreamingServer[v1.GetResponse]) error
-	// List returns all modules and bundles. Viewers may call it too.
+	// List returns all modules, bundles and questions. Viewers may call it too.
 	List(context.Context, *v1.ListRequest) (*v1.ListResponse, error)
+	// Ask starts a built-in module on the nodes that have the selected pods, unless a deployment
+	// covers them. Pass the question's ID to Rows.Watch on those nodes. The question ends after
+	// 15 seconds without a renewal, which also adds the nodes of new pods. The permission observe
+	// and the debug role suffice.
+	Ask(context.Context, *v1.AskRequest) (*v1.AskResponse, error)
+	// EndQuestion ends a question, if it exists. Its creator may call it too.
+	EndQuestion(context.Context, *v1.EndQuestionRequest) (*v1.EndQuestionResponse, error)
 	mustEmbedUnimplementedModulesServer()
 }
 
@@ -275,6 +311,12 @@ func (UnimplementedModulesServer) Watch(*v1.GetRequest, grpc.ServerStreamingServ
 }
 func (UnimplementedModulesServer) List(context.Context, *v1.ListRequest) (*v1.ListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedModulesServer) Ask(context.Context, *v1.AskRequest) (*v1.AskResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Ask not implemented")
+}
+func (UnimplementedModulesServer) EndQuestion(context.Context, *v1.EndQuestionRequest) (*v1.EndQuestionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method EndQuestion not implemented")
 }
 func (UnimplementedModulesServer) mustEmbedUnimplementedModulesServer() {}
 func (UnimplementedModulesServer) testEmbeddedByValue()                 {}
@@ -441,6 +483,42 @@ func _Modules_List_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Modules_Ask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.AskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ModulesServer).Ask(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Modules_Ask_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ModulesServer).Ask(ctx, req.(*v1.AskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Modules_EndQuestion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.EndQuestionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ModulesServer).EndQuestion(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Modules_EndQuestion_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ModulesServer).EndQuestion(ctx, req.(*v1.EndQuestionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Modules_ServiceDesc is the grpc.ServiceDesc for Modules service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -471,6 +549,14 @@ var Modules_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "List",
 			Handler:    _Modules_List_Handler,
+		},
+		{
+			MethodName: "Ask",
+			Handler:    _Modules_Ask_Handler,
+		},
+		{
+			MethodName: "EndQuestion",
+			Handler:    _Modules_EndQuestion_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

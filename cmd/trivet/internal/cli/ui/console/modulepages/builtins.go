@@ -20,8 +20,9 @@ var loadBuiltins = sync.OnceValues(modules.List)
 
 // A modulesView is the data of modules.html.
 type modulesView struct {
-	List     console.List[modview.Module]
-	Builtins []builtin
+	List      console.List[modview.Module]
+	Questions []modview.Module
+	Builtins  []builtin
 }
 
 type builtin struct {
@@ -37,6 +38,7 @@ func loadModules(r *console.Request) (any, error) {
 	}
 	all := render.Map(res.GetModules(), modview.NewModule)
 	v := modulesView{List: console.Paginate(r, all, func(m modview.Module) string { return m.Name + " " + m.State + " " + m.Rollout })}
+	v.Questions = render.Map(res.GetQuestions(), modview.NewQuestion)
 	manifests, err := loadBuiltins()
 	for _, b := range manifests {
 		entry := builtin{b.Name, b.Description, "undeployed"}

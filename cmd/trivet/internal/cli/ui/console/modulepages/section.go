@@ -24,14 +24,14 @@ var (
 var tones = map[string]string{
 	"deployed": "ok", "done": "ok", modview.Running: "ok", updated: "ok",
 	"deploying": "info", "preflight": "info", "updating": "info", "baking": "info",
-	modview.Pending: "info", modview.Starting: "info", modview.Stopping: "info",
+	modview.Pending: "info", modview.Starting: "info", modview.Stopping: "info", modview.Asked: "info",
 	"paused": "warn", "aborted": "warn", modview.Absent: "warn",
 	"rolled back": "bad", modview.Failed: "bad",
 }
 
 // New returns the module pages.
 func New() console.Section {
-	profiles, hints := new(profileCache), new(hintCache)
+	profiles, hints, watches := new(profileCache), new(hintCache), new(watcher)
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
@@ -53,6 +53,7 @@ func New() console.Section {
 				Path: "/workloads/{namespace}/{name}/profile", Title: "Profile", Template: "workload-profile.html",
 				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(profiles.loadWorkloadProfile),
 			},
+			{Path: "/workloads/{namespace}/{name}/watch", Title: "Watch", Template: "workload-watch.html", Load: withRowAccess(watches.load)},
 		},
 		Actions: []console.Action{
 			{Path: "/modules/{name}/{action}", Roles: changeRoles, Do: changeModule},
@@ -63,6 +64,7 @@ func New() console.Section {
 			{Path: "/profiles/{id}/files/{format}", Load: profiles.download},
 		},
 		Frames: map[string]http.Handler{"/profiles/{id}/{view}": profiles},
+		Close:  watches.close,
 	}
 }
 
