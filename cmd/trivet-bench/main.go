@@ -53,6 +53,7 @@ func newRootCommand() *cobra.Command {
 		newRequestsCommand(&output, &exe),
 		newTopCommand(&output, &exe),
 		newProfilerCommand(&output, &exe),
+		newQuestionsCommand(&output, &exe),
 		newKubernetesCommand(&output, &exe),
 		newSimulateNodesCommand(),
 		newPlotCommand(),
