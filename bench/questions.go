@@ -31,8 +31,8 @@ type QuestionsOptions struct {
 const (
 	metricFirstRow = "time to the first row"
 	metricOpenCPU  = "CPU time of open and close"
-	// A round takes the median of openBatches batches of opensPerBatch calls.
-	openBatches, opensPerBatch = 21, 20_000
+	// A round takes the fastest of openBatches batches of opensPerBatch calls, because a virtual CPU has slow spells.
+	openBatches, opensPerBatch = 400, 2000
 	// watchedProgram listens on the port in its argument, and opens watchedFile 100 times a second.
 	watchedProgram = `import socket, sys, time
 listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
@@ -88,7 +88,8 @@ func startTwoWorkloads(ctx context.Context, r *floodRun, other net.Addr) error {
 		return err
 	}
 	r.env = []string{formatDevConfig(r.dir)}
-	_, err = startDev(ctx, r.addProcess("dev", "dev", "--dir", devDir(r.dir), "watched="+portOf(l.Addr()), "other="+portOf(other)))
+	dev := r.addProcess("dev", "dev", "--dir", devDir(r.dir), "watched="+portOf(l.Addr()), "other="+portOf(other))
+	_, err = startAndMatch(ctx, dev, regexp.MustCompile("The cluster is up"))
 	return err
 }
 
@@ -128,6 +129,5 @@ func timeOpens(ctx context.Context, path string) (float64, error) {
 		}
 		times = append(times, float64(to.Nano()-from.Nano())/opensPerBatch)
 	}
-	slices.Sort(times)
-	return median(times), nil
+	return slices.Min(times), nil
 }
