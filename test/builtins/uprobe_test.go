@@ -25,6 +25,7 @@ type uprobeHost struct {
 
 func (*uprobeHost) ShareCounter(int) error { return nil }
 func (*uprobeHost) ShareMarks(int) error   { return nil }
+func (*uprobeHost) ShareSkips(int) error   { return nil }
 
 func (h *uprobeHost) Attach(decl modbundle.Program, fd int) (io.Closer, error) {
 	fd, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)

@@ -58,14 +58,14 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 	check := func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) error {
 		return workers.Check(ctx, b, worker.Filter{})
 	}
-	start := func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) (deploy.Running, error) {
+	startModule := func(ctx context.Context, b *modbundle.Bundle, _ *modulev1.Scope) (deploy.Running, error) {
 		w, err := workers.Start(ctx, b, worker.Filter{}, router.Open(sink.Schema{Module: b.Manifest.Name, Columns: b.Manifest.Schema()}).Append)
 		if err != nil {
 			return nil, err
 		}
 		return w, nil
 	}
-	m := deploytest.Connect(t, deploy.Config{Check: check, Start: start})
+	m := deploytest.Connect(t, deploy.Config{Check: check, Start: startModule})
 	// Mostly use runq-latency, which starts fast and always has counts.
 	var bundles [20][]byte
 	for i := range bundles {
