@@ -28,6 +28,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/feature"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/module/modinfer"
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
@@ -183,20 +184,28 @@ func Run(ctx context.Context, cfg Config) error {
 	return nil
 }
 
+// questionPollInterval replaces the interval of a built-in module's map, which is chosen to save disk. A question
+// stores nothing, and loses what the map has counted since the last poll.
+const questionPollInterval = time.Second
+
 // loadBuiltin is [question.Config.Load].
 func (cfg *Config) loadBuiltin(name string, params map[string]string) (*modbundle.Bundle, error) {
 	if len(cfg.TrustedKeys) > 0 && !cfg.TrustBuiltin {
 		return nil, errs.Errorf(codes.PermissionDenied, "the node runs only signed modules, and the built-in ones are not signed").
 			WithHint("an operator can set modules.trustBuiltin, in the chart or in the nodes' configuration")
 	}
-	return modules.Configure(name, params)
+	b, err := modules.Configure(name, params)
+	if err != nil || b.Manifest.Poll == nil {
+		return b, err
+	}
+	return modinfer.Resolve(b, modinfer.Options{Name: name, Overrides: modinfer.Overrides{Interval: questionPollInterval}})
 }
 
 func newResolver(cfg Config) *pods.Resolver {
 	return pods.New(pods.Config{
 		Node: cfg.Certs.Credentials().ID.Name, Containerd: cfg.Containerd, WorkloadsFile: cfg.WorkloadsFile, Registry: cfg.Registry,
 		WorkloadsOnly: cfg.WorkloadsOnly,
-		ListOwners: pods.AskServers(cfg.Pool),
+		ListOwners:    pods.AskServers(cfg.Pool),
 	})
 }
 

@@ -4,9 +4,11 @@ package module
 
 import (
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"trivet/modules"
 	"trivet/node/module/ebpf"
 	"trivet/node/observe/pods"
 	"trivet/node/observe/store"
@@ -43,5 +45,27 @@ func TestFollowMarks(t *testing.T) {
 		if diff := cmp.Diff(tc.gaps, gaps); diff != "" || skipped != tc.skipped {
 			t.Errorf("%s: skipped = %t, want %t; gaps (-want +got):\n%s", name, skipped, tc.skipped, diff)
 		}
+	}
+}
+
+func TestQuestionsPollEverySecond(t *testing.T) {
+	manifests, err := modules.List()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range manifests {
+		b, err := new(Config).loadBuiltin(m.Name, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, table := range b.Manifest.Split() {
+			if table.Poll != nil && table.Poll.Interval() != time.Second {
+				t.Errorf("%s is polled every %s, want 1s", table.Name, table.Poll.Interval())
+			}
+		}
+	}
+	b, err := new(Config).loadBuiltin("runq-latency", map[string]string{"pid": "7"})
+	if err != nil || b.Manifest.Params["pid"] != "7" {
+		t.Errorf("with pid=7: %+v, %v", b, err)
 	}
 }
