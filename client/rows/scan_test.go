@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -212,5 +213,38 @@ func TestWatchReportsEachOutageOnce(t *testing.T) {
 	wantReports("in the next outage", 2)
 	if !w.claimNode("late", false) || !w.markUp("late") {
 		t.Error("a node that joins later is not reported")
+	}
+}
+
+func TestWatchReportsTheRowsThatItLeavesUnread(t *testing.T) {
+	t.Parallel()
+	const rowInterval = 100 * time.Millisecond
+	for readTime, wantGaps := range map[time.Duration]int{0: 0, rowInterval / 2: 0, 3 * rowInterval: 1, time.Minute: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second+time.Millisecond)
+			defer cancel()
+			w := &watch{events: make(chan Event)}
+			w.wg.Go(func() {
+				var behindSince time.Time
+				for ticks := time.Tick(rowInterval); ctx.Err() == nil; {
+					select {
+					case <-ticks:
+						_ = w.emitResponse(ctx, Event{Node: "n"}, &behindSince)
+					case <-ctx.Done():
+					}
+				}
+			})
+			gaps := 0
+			_ = w.deliver(ctx, func(e Event) error {
+				if e.Gap != "" {
+					gaps++
+				}
+				time.Sleep(readTime)
+				return nil
+			})
+			if gaps != wantGaps {
+				t.Errorf("a reader that takes %s for an event got %d gaps, want %d", readTime, gaps, wantGaps)
+			}
+		})
 	}
 }

@@ -26,6 +26,8 @@ const (
 	discoverInterval = 2 * time.Second
 	// checkTimeout is how long a slow node may delay the rows of the others. It joins later.
 	checkTimeout = 20 * time.Second
+	// maxQuietLag is how far the receiver may be behind when a watch ends, without a report of the lost rows.
+	maxQuietLag = time.Second
 	// Backoff bounds for a node that is connected but whose stream fails.
 	minRetryDelay, maxRetryDelay = 250 * time.Millisecond, 30 * time.Second
 )
@@ -73,7 +75,8 @@ type Event struct {
 
 // Watch streams a module's rows from all nodes until ctx is done, handle returns an
 // error, or the request fails permanently. Calls to handle are serialized. If
-// handle is too slow, nodes drop rows and report how many.
+// handle is too slow, nodes drop rows and report how many. If it is still behind when the
+// watch ends, a last event has an [Event.Gap].
 //
 // If Conditions require a namespace, a workload or a pod that no deployment records, Watch asks a question: a
 // built-in module then runs for those pods until Watch returns, or fails at the cluster's time limit. To cause
@@ -102,6 +105,11 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 		w.wg.Go(func() { w.cancel(w.question.renew(ctx)) })
 	}
 	w.wg.Go(func() { w.discoverNodes(ctx) })
+	return w.deliver(ctx, handle)
+}
+
+// deliver passes the events to handle until it fails or ctx is done.
+func (w *watch) deliver(ctx context.Context, handle func(Event) error) error {
 	for {
 		select {
 		case e := <-w.events:
@@ -110,6 +118,13 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 				return err
 			}
 		case <-ctx.Done():
+			w.wg.Wait()
+			for _, node := range w.unfinished {
+				gap := "the last rows from node " + node + " are missing: they came faster than they could be read"
+				if err := handle(Event{Node: node, Gap: gap}); err != nil {
+					return err
+				}
+			}
 			return context.Cause(ctx)
 		}
 	}
@@ -178,6 +193,8 @@ type watch struct {
 	// awaited has the nodes that [Event.Ready] still waits for. isReady is set once it has been sent.
 	awaited map[string]bool // guarded by mu
 	isReady bool            // guarded by mu
+	// unfinished has the nodes whose rows were still waiting for the receiver when the watch ended.
+	unfinished []string // guarded by mu
 }
 
 // nodeState tracks the stream to one node.
@@ -336,6 +353,28 @@ func (w *watch) emit(ctx context.Context, e Event) {
 	}
 }
 
+// emitResponse is like emit, and keeps in behindSince the time since which each of the node's responses has had to wait.
+func (w *watch) emitResponse(ctx context.Context, e Event, behindSince *time.Time) error {
+	select {
+	case w.events <- e:
+		*behindSince = time.Time{}
+		return nil
+	default:
+		*behindSince = cmp.Or(*behindSince, time.Now())
+	}
+	select {
+	case w.events <- e:
+		return nil
+	case <-ctx.Done():
+	}
+	if time.Since(*behindSince) > maxQuietLag {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.unfinished = append(w.unfinished, e.Node)
+	}
+	return context.Cause(ctx)
+}
+
 // markRunning reports whether the watch becomes ready now that the module runs on the node.
 func (w *watch) markRunning(name string) bool {
 	w.mu.Lock()
@@ -362,6 +401,7 @@ func (w *watch) recvResponses(ctx context.Context, n *node) error {
 	if err != nil {
 		return err
 	}
+	var behindSince time.Time
 	for first := true; ; first = false {
 		resp, err := stream.Recv()
 		if err != nil {
@@ -377,9 +417,12 @@ func (w *watch) recvResponses(ctx context.Context, n *node) error {
 		} else if first && len(w.Nodes) == 0 && excludes(w.module, n.name) {
 			continue // the module is not expected to run here
 		}
-		w.emit(ctx, Event{
+		err = w.emitResponse(ctx, Event{
 			Node: n.name, Block: block, State: resp.GetState(), Joined: joined,
 			Missed: resp.GetMissed(), Gap: describeGaps(resp.GetGaps(), "node "+n.name),
-		})
+		}, &behindSince)
+		if err != nil {
+			return err
+		}
 	}
 }
