@@ -58,7 +58,12 @@ func formatEnd(v modview.Module) string {
 }
 
 func nodeCountColumn(name string, states ...string) render.Column[modview.Module] {
-	count := func(v modview.Module) string { return strconv.Itoa(len(v.NodesIn(states...))) }
+	count := func(v modview.Module) string {
+		if v.State == modview.Asked {
+			return "" // only its user knows
+		}
+		return strconv.Itoa(len(v.NodesIn(states...)))
+	}
 	return render.Column[modview.Module]{Name: name, Value: count}
 }
 

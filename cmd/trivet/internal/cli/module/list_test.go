@@ -32,3 +32,15 @@ func TestListShowsVersionsAndStaysNarrow(t *testing.T) {
 		}
 	}
 }
+
+func TestListCountsNoNodesOfAQuestion(t *testing.T) {
+	views := []modview.Module{modview.NewQuestion(&modulev1.Question{Module: "m", Nodes: []string{"n"}, CreatedBy: "client/al"})}
+	var out strings.Builder
+	if err := render.List(&render.Printer{Out: &out}, views, 0, "modules", listColumns); err != nil {
+		t.Fatal(err)
+	}
+	_, line, _ := strings.Cut(out.String(), "\n")
+	if got, want := strings.Join(strings.Fields(line), " "), "m - watched - - - - for al -"; got != want {
+		t.Errorf("line = %q, want %q", got, want)
+	}
+}
