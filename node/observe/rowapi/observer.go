@@ -27,6 +27,8 @@ const (
 	textFailed     = "the cause is not shown" + askOperator
 	textUnreadable = "the stored rows cannot be read" + askOperator
 	textDegraded   = "some rows may be missing or incomplete" + askOperator
+	// askToWatch replaces askOperator for a question, which has no status.
+	askToWatch = "; an operator who watches the module too can see the details"
 )
 
 // A HoldViewFunc returns the workloads that a client may observe. current returns the latest view until
@@ -227,6 +229,9 @@ func (c *call) redact(state *rowv1.ModuleState) *rowv1.ModuleState {
 		state.Warnings[i] = textDegraded
 		if strings.HasPrefix(text, rowproto.PeerWarning) {
 			state.Warnings[i] = rowproto.PeerWarning + textFailed
+		}
+		if c.question != nil {
+			state.Warnings[i] = strings.Replace(state.GetWarnings()[i], askOperator, askToWatch, 1)
 		}
 	}
 	state.Warnings = slices.Compact(state.GetWarnings())
