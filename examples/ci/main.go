@@ -57,7 +57,7 @@ func check(ctx context.Context, namespace, workload string, command []string) er
 	failed := 0
 	err = (&rows.Reader{Pool: pool, Purpose: "ci"}).Watch(ctx, req, func(e rows.Event) error {
 		// A build must not pass for lack of rows.
-		if e.Err != nil || e.Missed > 0 || e.Gap != "" || e.Omission != "" || e.State.GetError() != "" {
+		if e.Err != nil || e.Missed > 0 || e.Gap != "" || e.Omission != "" || (e.State != nil && !e.State.GetRunning()) {
 			return fmt.Errorf("some lookups may have gone unseen: %+v", e)
 		}
 		if e.Ready {
