@@ -179,8 +179,8 @@ func moduleNotFound(module string, modules map[string]*modulev1.Module) *errs.Er
 		return err.WithHint("an administrator can turn on request tracing with the chart value requests.enabled=true, " +
 			"or with: trivet module deploy requests")
 	case modules == nil:
-		return err.WithHint("if it is built in, watch it live with: trivet module watch %s -w WORKLOAD; otherwise an operator must deploy it, "+
-			"and the permission observe covers it only if its manifest has observable: true", errs.ShellQuote(module))
+		return err.WithHint("if it is built in, watch it live with: trivet module watch %s -w WORKLOAD; otherwise an operator "+
+			"must deploy it, and the permission observe covers it only if its manifest has observable: true", errs.ShellQuote(module))
 	}
 	return err.WithHint("run 'trivet module list' to see the available modules; " +
 		"one that is built in needs no deployment for: trivet module watch NAME -w WORKLOAD")

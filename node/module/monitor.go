@@ -50,18 +50,16 @@ func (r *run) monitor(ctx context.Context, began time.Time) {
 		if after.Failed > before.Failed {
 			gaps = append(gaps, store.Gap{Cause: store.CauseConvert})
 		}
-		if n := lookup.Unnamed(); n > unnamed {
-			unnamed = n
-			if len(lookup.Problems()) > 0 {
-				gaps = append(gaps, store.Gap{Cause: store.CauseUnnamed})
-			}
+		unnamedAfter := lookup.Unnamed()
+		if unnamedAfter > unnamed && len(lookup.Problems()) > 0 {
+			gaps = append(gaps, store.Gap{Cause: store.CauseUnnamed})
 		}
 		r.recordGaps(gaps, since, now)
 		if r.scopeCause != "" && (exited || now.Sub(scopeRecorded) > scopeInterval) {
 			r.recordGaps([]store.Gap{{Cause: r.scopeCause}}, began, now)
 			scopeRecorded = now
 		}
-		before, since = after, now
+		before, unnamed, since = after, unnamedAfter, now
 		end()
 	}
 }

@@ -60,9 +60,10 @@ func (c *call) listGaps(table string, conditions []rowset.Condition, period stor
 	gaps, last := c.cfg.Store.Gaps(table, period), c.cfg.Runs.latest(module)
 	cause := store.ScopeCause(modscope.Describe(last.scope))
 	_, running, _ := c.cfg.Runs.Status(module)
+	namespace, workload := rowfilter.Required(conditions, rowset.ColumnNamespace), rowfilter.Required(conditions, rowset.ColumnWorkload)
 	switch {
 	case last.scope == nil:
-	case modscope.Includes(last.scope, rowfilter.Required(conditions, rowset.ColumnNamespace), rowfilter.Required(conditions, rowset.ColumnWorkload)):
+	case modscope.Includes(last.scope, namespace, workload):
 		gaps = slices.DeleteFunc(gaps, func(g store.Gap) bool { return g.Cause == cause })
 	case running && (period.Until.IsZero() || period.Until.After(last.began)):
 		gaps = append(gaps, store.Gap{Cause: cause, From: last.began, To: time.Now()})

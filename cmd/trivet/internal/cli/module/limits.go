@@ -95,7 +95,8 @@ func checkLimited(ctx context.Context, api modulesAPI, req *modulev1.DeployReque
 		return nil
 	}
 	hint := "upgrade the servers"
-	if _, err := api.Control(ctx, &modulev1.ControlRequest{Name: m.GetName(), State: modulev1.RolloutState_ROLLOUT_STATE_ABORTED}); err != nil {
+	abort := &modulev1.ControlRequest{Name: m.GetName(), State: modulev1.RolloutState_ROLLOUT_STATE_ABORTED}
+	if _, err := api.Control(ctx, abort); err != nil {
 		hint = "it may now run without them; stop it with 'trivet module delete " + m.GetName() + "', and " + hint
 	}
 	return errs.Errorf(codes.FailedPrecondition, "the server cannot give a module a scope or an end").WithHint("%s", hint)

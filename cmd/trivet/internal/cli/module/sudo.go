@@ -45,7 +45,8 @@ func (l *Loader) signForDev(b *modbundle.Bundle, digest modbundle.Digest, signat
 		return signature, nil
 	}
 	if l.devKey == nil {
-		return nil, errs.Errorf(codes.PermissionDenied, "module %s is not built in, and could read the memory of every process", b.Manifest.Name).
+		return nil, errs.Errorf(codes.PermissionDenied,
+			"module %s is not built in, and could read the memory of every process", b.Manifest.Name).
 			WithHint("run this command with sudo, as you did trivet dev")
 	}
 	return modbundle.Sign(l.devKey, digest), nil

@@ -166,7 +166,9 @@ func (w *rowWatch) follow(cmd *cobra.Command, args []string) error {
 		defer cancel(nil)
 		defer time.AfterFunc(w.output.Duration, func() { cancel(rowprint.ErrLimit) }).Stop()
 	}
-	req := rows.WatchRequest{Module: args[0], Columns: w.output.Columns, Conditions: conditions, Params: params, Duration: w.output.Duration}
+	req := rows.WatchRequest{
+		Module: args[0], Columns: w.output.Columns, Conditions: conditions, Params: params, Duration: w.output.Duration,
+	}
 	warnIfUnknown := sync.OnceFunc(func() { w.flags.filters.warnIfUnknown(ctx, w.app, r) })
 	err = r.Watch(ctx, req, func(e rows.Event) error {
 		w.question = cmp.Or(e.Question, w.question)
