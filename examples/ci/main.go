@@ -1,4 +1,4 @@
-// Command ci runs a test, and fails if a workload looks up a name that does not exist meanwhile.
+// Command ci runs a test, and fails if a connection of a workload is refused meanwhile.
 // It needs only the permission observe, and no deployed module.
 //
 //	go run ./examples/ci NAMESPACE WORKLOAD COMMAND [ARG...]
@@ -44,8 +44,8 @@ func check(ctx context.Context, namespace, workload string, command []string) er
 	}
 	defer pool.Close()
 
-	req := rows.WatchRequest{Module: "dns-snoop", Columns: []string{"name"}}
-	for _, text := range []string{"namespace=" + namespace, "workload=" + workload, "rcode=NXDOMAIN"} {
+	req := rows.WatchRequest{Module: "tcp-connect", Columns: []string{"remote_port"}}
+	for _, text := range []string{"namespace=" + namespace, "workload=" + workload, "error=ECONNREFUSED"} {
 		condition, err := rows.ParseCondition(text)
 		if err != nil {
 			return err
@@ -58,13 +58,13 @@ func check(ctx context.Context, namespace, workload string, command []string) er
 	err = (&rows.Reader{Pool: pool, Purpose: "ci"}).Watch(ctx, req, func(e rows.Event) error {
 		// A build must not pass for lack of rows.
 		if e.Err != nil || e.Missed > 0 || e.Gap != "" || e.Omission != "" || (e.State != nil && !e.State.GetRunning()) {
-			return fmt.Errorf("some lookups may have gone unseen: %+v", e)
+			return fmt.Errorf("some connections may have gone unseen: %+v", e)
 		}
 		if e.Ready {
 			go func() { stop(runTest(ctx, command)) }()
 		}
 		for row := range e.Block.Rows() {
-			fmt.Printf("%s does not exist\n", row[0].Bytes)
+			fmt.Printf("a connection to port %d was refused\n", row[0].Number)
 			failed++
 		}
 		return nil
@@ -73,7 +73,7 @@ func check(ctx context.Context, namespace, workload string, command []string) er
 	case !errors.Is(err, errTestDone):
 		return err
 	case failed > 0:
-		return fmt.Errorf("%d lookups have failed", failed)
+		return fmt.Errorf("%d connections were refused", failed)
 	}
 	return nil
 }

@@ -18,10 +18,10 @@ import (
 )
 
 // curiousPods returns a Deployment with a pod on each node. They look up the name and open the file called
-// secret, with a pause between the rounds.
+// secret, and dial a closed port, with a pause between the rounds.
 func curiousPods(name, secret, pause string) string {
 	return deployment(name, 2, fmt.Sprintf(`containers: [{name: app, image: $IMAGE, command: [sh, -c,
-'while sleep %s; do sample -get http://%s.invalid; for i in $(seq 200); do true </%[2]s; done; done 2>/dev/null']}]`, pause, secret))
+'while sleep %s; do sample -get http://%s.invalid; sample -get http://127.0.0.1:1; for i in $(seq 200); do true </%[2]s; done; done 2>/dev/null']}]`, pause, secret))
 }
 
 // A watchCommand is a running "module watch".
@@ -100,7 +100,7 @@ func checkCIExample(t *testing.T, ns namespace, dev *user) {
 	example := filepath.Join(dev.home, "ci")
 	run(t, kubetest.Laptop, "install", bintest.Build(t, bintest.Program{Package: "trivet/examples/ci"}), example)
 	ns.deploySample(t, "quiet", 1)
-	for workload, want := range map[string]string{"web": "lookups have failed", "quiet": ""} {
+	for workload, want := range map[string]string{"web": "connections were refused", "quiet": ""} {
 		p := harness.Launch(t, dev.command(t, example, ns.name, workload, "sleep", "2"))
 		if code, err := p.Wait(harness.Deadline(t, timeout)); err != nil || (code == 0) != (want == "") || !strings.Contains(p.Stderr(), want) {
 			t.Errorf("the example for %s: exit %d (%v), %s", workload, code, err, p.Stderr())
