@@ -81,6 +81,11 @@ func (r *run) Counters() instance.Counters {
 	c := r.Worker.Counters()
 	for _, t := range r.tables {
 		c.Rows -= min(t.lookup.Omitted(), c.Rows)
+		if r.scope != nil {
+			// Otherwise a rollout would take other pods' events for ones that give no row.
+			n := min(t.lookup.Omitted(), c.Processed)
+			c.Processed, c.Filtered = c.Processed-n, c.Filtered+n
+		}
 	}
 	c.Rows += r.usage.rows.Load()
 	return c

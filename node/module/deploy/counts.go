@@ -139,7 +139,7 @@ func (t *tally) countRecent() *modulev1.Counts {
 func subtract(to, from totals) *modulev1.Counts {
 	return &modulev1.Counts{
 		Nodes:      1,
-		Events:     to.events - from.events,
+		Events:     to.events - min(from.events, to.events), // an event is counted before it is known to be outside the scope
 		Failed:     to.failed - from.failed,
 		Dropped:    to.dropped - from.dropped,
 		Rows:       to.rows - min(from.rows, to.rows), // a row is counted before it is known to be another node's

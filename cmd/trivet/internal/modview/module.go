@@ -291,7 +291,8 @@ func NewRollback(m *modulev1.Module, to string) (*modulev1.DeployRequest, error)
 		return nil, errs.Errorf(codes.FailedPrecondition, "module %s is not deployed", m.GetName())
 	case digest == "":
 		return nil, errs.Errorf(codes.FailedPrecondition, "module %s has no previous version that was not rolled back", m.GetName()).
-			WithHint("name one from 'trivet module status %s' with --to-version, or stop it with: trivet module delete %[1]s", m.GetName())
+			WithHint("name one from 'trivet module status %s' with --to-version, deploy it again to change its scope, "+
+				"or stop it with: trivet module delete %[1]s", m.GetName())
 	}
 	return &modulev1.DeployRequest{Name: m.GetName(), Digest: digest, Selector: m.GetSelector(), Rollback: true}, nil
 }
