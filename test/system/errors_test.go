@@ -60,6 +60,11 @@ func TestBadInput(t *testing.T) {
 			render.ExitDenied, "role client may not call", "token create --role viewer",
 		},
 		{
+			"change that begins with a read", harness.ClientContext,
+			[]string{"module", "deploy", "open-snoop"},
+			render.ExitDenied, "role client may not call", "token create --role operator",
+		},
+		{
 			"client RPC with node role", "node", create(), render.ExitDenied,
 			"role node may not call", "roles [client operator]",
 		},

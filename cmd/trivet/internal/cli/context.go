@@ -34,6 +34,9 @@ var (
 	// only what it observes, and the debug role does not see the state of modules.
 	RowRoles = []client.Role{client.RoleOperator, client.RoleDebug, client.RoleClient}
 
+	// changingVerbs are the subcommands of admin and module that need the operator role, although some begin with a read.
+	changingVerbs = strings.Fields("add allow create delete deny deploy drain pause push remove restore revoke rollback rotate set transfer undrain unset")
+
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
 		"debug":            debugRoles,
@@ -59,6 +62,10 @@ var silenceKlog = sync.OnceFunc(func() { klog.SetLogger(logr.Discard()) })
 func rolesFor(cmd *cobra.Command) []client.Role {
 	if cmd.Name() == "actors" && cmd.Flags().Changed("node") {
 		return debugRoles
+	}
+	if path := strings.Fields(cmd.CommandPath()); len(path) > 2 && (path[1] == "admin" || path[1] == "module") &&
+		slices.Contains(changingVerbs, cmd.Name()) {
+		return operatorRoles
 	}
 	for ; cmd.HasParent(); cmd = cmd.Parent() {
 		_, path, _ := strings.Cut(cmd.CommandPath(), " ")

@@ -2,11 +2,15 @@ package cli
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"trivet/client"
+	"trivet/internal/auth/rpcroles"
+	"trivet/internal/errs"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
@@ -35,6 +39,12 @@ func (a *App) WithAPITimeout(timeout time.Duration, fn func(Request) error) func
 			return err
 		}
 		defer pool.Close()
-		return fn(Request{Ctx: ctx, Args: args, Pool: pool, API: operatorsvc.NewOperatorClient(pool)})
+		err = fn(Request{Ctx: ctx, Args: args, Pool: pool, API: operatorsvc.NewOperatorClient(pool)})
+		if errs.Reason(err) == rpcroles.ReasonRole && slices.Equal(a.roles, operatorRoles) {
+			// The server suggests the least role for the refused call, which may only be the command's first.
+			e := errs.From(err)
+			return e.WithHint("%s", strings.Replace(e.Hint, "--role viewer", "--role operator", 1))
+		}
+		return err
 	}
 }
