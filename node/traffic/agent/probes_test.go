@@ -3,6 +3,7 @@
 package agent
 
 import (
+	"strings"
 	"testing"
 
 	"trivet/node/workload"
@@ -16,10 +17,15 @@ func execProbe() []*nodev1.Probe {
 
 func TestReplaceRefusedForExecProbe(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, fixtureOptions{pod: func(pod *workload.Pod) { pod.Containers[0].Spec = &nodev1.ContainerSpec{Probes: execProbe()} }})
-	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", withReplace))
-	if got, want := r.expectRejection("its readiness probe is an exec probe").GetHint(), "intercept it without --replace"; got != want {
-		t.Errorf("hint = %q, want %q", got, want)
+	for hint, intercept := range map[string]*nodev1.Intercept{
+		"intercept it without --replace": fakemanager.NewIntercept("client-1", "one", "echo", withReplace),
+		"scale the workload to zero":     fakemanager.NewIntercept("client-1", "one", "echo", withReplace, withoutPort),
+	} {
+		r := newFixture(t, fixtureOptions{pod: func(pod *workload.Pod) { pod.Containers[0].Spec = &nodev1.ContainerSpec{Probes: execProbe()} }})
+		r.manager.SetIntercepts(intercept)
+		if got := r.expectRejection("its readiness probe is an exec probe").GetHint(); !strings.HasPrefix(got, hint) {
+			t.Errorf("hint = %q, want %q", got, hint)
+		}
 	}
 }
 

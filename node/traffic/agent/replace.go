@@ -53,7 +53,11 @@ func (d *driver) checkReplace(r *routeState) error {
 	}
 	name := r.target().Container
 	if err := probes.CheckReplace(findContainer(d.cfg.Pod, name)); err != nil {
-		return refusal{fmt.Sprintf("cannot replace container %q: %v", name, err), "intercept it without --replace"}
+		hint := "intercept it without --replace"
+		if !r.hasPort() {
+			hint = "scale the workload to zero, and use 'trivet run' without --replace and --all"
+		}
+		return refusal{fmt.Sprintf("cannot replace container %q: %v", name, err), hint}
 	}
 	return nil
 }
