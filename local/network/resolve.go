@@ -166,9 +166,11 @@ func (r *Router) reportUnknown(name string) {
 	e := errs.Errorf(codes.NotFound, "name %s was not found", strings.TrimSuffix(name, "."))
 	own, match := r.pod().Network().Namespace, serviceName.FindStringSubmatch(strings.ToLower(name))
 	switch {
-	case match != nil && match[1]+match[2] != own:
-		namespace := match[1] + match[2]
-		r.warn(e.WithHint("if you lack access to a namespace %s, an administrator can run: %s", namespace, r.pod().GrantCommand(namespace)))
+	case match != nil && match[1] != "" && match[1] != own:
+		// A mistyped Internet name looks the same.
+		r.warn(e.WithHint("there is no such host; if you mean a Service in another namespace, try %ssvc", name))
+	case match != nil && match[2] != "" && match[2] != own:
+		r.warn(e.WithHint("if you lack access to a namespace %s, an administrator can run: %s", match[2], r.pod().GrantCommand(match[2])))
 	case match != nil, isShort(name):
 		r.warn(e.WithHint("namespace %s has no such name; use NAME.NAMESPACE for another", own))
 	case isService(name), r.rules.Also.hasName(name):

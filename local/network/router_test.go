@@ -269,7 +269,7 @@ func TestPrivateDestinations(t *testing.T) {
 
 func TestUnknownNames(t *testing.T) {
 	for name, want := range map[string]string{
-		"postgres.data.": "grant data", "pg-0.pg.data.": "grant data", "pg.Data.svc.cluster.local.": "grant data",
+		"smtp.mial.": "no such host", "pg-0.pg.data.": "try pg-0.pg.data.svc", "pg-0.pg.data.svc.": "grant data", "pg.Data.svc.cluster.local.": "grant data",
 		"typo.": "namespace shop has no such name", "typo.shop.": "namespace shop has no such name", "www.typo.com.": "",
 	} {
 		r, warnings := newTestRouter(fakePod{})
