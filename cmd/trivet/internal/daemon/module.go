@@ -14,6 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -143,6 +144,9 @@ func wrapLoadError(b *modbundle.Bundle, err error) error {
 	return &e
 }
 
+// interruptGrace is how long buffered rows are still printed after Ctrl-C.
+const interruptGrace = 2 * time.Second
+
 // run prints the module's rows until ctx is done or a limit is reached. events is as [worker.Config.Events].
 func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle, events io.Writer) error {
 	printer, err := r.output.NewPrinter(r.app.Printer(), true)
@@ -169,10 +173,13 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle, events io.Writ
 
 	printing, stop := context.WithCancel(ctx)
 	defer stop()
+	// After Ctrl-C, a slow reader must not have to take all the rows that are buffered.
+	var isLate atomic.Bool
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(interruptGrace, func() { isLate.Store(true) }) })()
 	w, err := host.Start(ctx, b, worker.Filter{}, render.Map(tables, func(t *localTable) func(rowset.Block) {
 		return func(rows rowset.Block) {
-			if t.filter == nil {
-				return // the table is not printed
+			if t.filter == nil || isLate.Load() {
+				return // the summary counts the rows that are not printed
 			}
 			rows, _ = t.filter.Apply(t.label(t.lookup.Annotate(rows))) // newFilter has tried these columns
 			r.matched += uint64(rows.Len)

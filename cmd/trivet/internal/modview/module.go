@@ -111,9 +111,21 @@ func NewQuestion(q *modulev1.Question) Module {
 	return v
 }
 
-// ListModules returns the views of the modules and then of the questions.
+// Pushed is the [Module.State] of a module that has a bundle, but has never been deployed.
+const Pushed = "pushed"
+
+// ListModules returns the views of the modules, of the other pushed bundles, and of the questions.
 func ListModules(res *modulev1.ListResponse) []Module {
-	return append(render.Map(res.GetModules(), NewModule), render.Map(res.GetQuestions(), NewQuestion)...)
+	all := render.Map(res.GetModules(), NewModule)
+	deployedOnce := slices.Clone(all)
+	for _, b := range res.GetBundles() {
+		if !slices.ContainsFunc(deployedOnce, func(m Module) bool { return m.Name == b.GetModule() }) {
+			all = append(all, Module{
+				Name: b.GetModule(), State: Pushed, Version: b.GetVersion(), Digest: b.GetDigest(), Nodes: []Instance{}, History: []Release{},
+			})
+		}
+	}
+	return append(all, render.Map(res.GetQuestions(), NewQuestion)...)
 }
 
 // ListRollouts returns the recent rollouts of m, latest first.

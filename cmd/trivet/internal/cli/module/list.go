@@ -121,7 +121,8 @@ in each state. The state "absent" means that a node is disconnected. The node is
 updated when it reconnects.
 
 A built-in module that runs only for a user's "module watch" has the state
-"watched", and a line for each such command.
+"watched", and a line for each such command. A module that was uploaded but
+never deployed has the state "pushed".
 
 Long messages are shortened. To see them in full, use -o yaml, which lists only
 the modules in the cluster.

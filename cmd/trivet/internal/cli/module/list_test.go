@@ -44,3 +44,13 @@ func TestListCountsNoNodesOfAQuestion(t *testing.T) {
 		t.Errorf("line = %q, want %q", got, want)
 	}
 }
+
+func TestPushedModuleIsListed(t *testing.T) {
+	all := modview.ListModules(&modulev1.ListResponse{
+		Modules: []*modulev1.Module{{Name: "old", Deployed: true}},
+		Bundles: []*modulev1.Bundle{{Module: "old", Version: "1"}, {Module: "new", Version: "2"}},
+	})
+	if got := render.Map(all, func(m modview.Module) string { return m.Name + " " + m.State }); strings.Join(got, ", ") != "old deployed, new pushed" {
+		t.Errorf("listed %q", got)
+	}
+}
