@@ -43,14 +43,35 @@ func describeOutcome(t *trouble) string {
 	return "get no answer"
 }
 
-// listServedFor returns the requests that the servers of t have recorded during it, of the routes of its bad calls.
-func (d *diagnosis) listServedFor(t *trouble) points {
-	var all points
-	for _, server := range d.servers(t.peer) {
+// listServedBy returns the requests of all workloads behind a peer.
+func (d *diagnosis) listServedBy(peer Endpoint) (all points) {
+	for _, server := range d.servers(peer) {
 		all = append(all, d.served(server)...)
 	}
+	return all.sorted()
+}
+
+// listBothEnds returns the same requests as the caller and the server of a link have recorded them, at any time: those
+// of the routes of some calls. If the two ends name them differently, only the whole link is known to be the same.
+func (d *diagnosis) listBothEnds(l link, some points) (sent, seen points) {
+	sent, seen = d.points[l], d.listServedBy(l.peer)
+	if own := seen.where(func(p point) bool { return p.series.Caller == l.self }); len(own) > 0 {
+		seen = own
+	}
+	titleOf := func(p point) [2]string { return [2]string{p.route.Operation, p.route.Name} }
+	wanted, known := setOf(some, titleOf), setOf(seen, titleOf)
+	isShared := func(p point) bool { return wanted[titleOf(p)] && known[titleOf(p)] }
+	if !some.mostly(isShared) {
+		return sent, seen
+	}
+	return sent.where(isShared), seen.where(isShared)
+}
+
+// listServedFor returns the requests that the servers of t have recorded during it, of the routes of its bad calls.
+func (d *diagnosis) listServedFor(t *trouble) points {
+	all := d.listServedBy(t.peer)
 	// A proxy can rewrite paths. If no name matches, any request may be one of these.
-	if named := all.sorted().where(t.hasName()); len(named) > 0 {
+	if named := all.where(t.hasName()); len(named) > 0 {
 		all = named
 	}
 	return all.during(t.widen(slack))

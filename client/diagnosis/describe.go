@@ -234,8 +234,9 @@ func describeDelay(bad, during, past points) string {
 		waits := bad.where(point.isWaiting)
 		text = fmt.Sprintf("%.0f still waiting, for up to %s", waits.count(), FormatLatency(waits[0].Max))
 	}
-	if baselineOf(past).isKnown {
-		text += " instead of " + FormatLatency(past.percentile(0.5))
+	// Where several routes are counted together, a slower one can have had most of the earlier requests.
+	if usual := past.percentile(0.5); baselineOf(past).isKnown && usual < bad.percentile(0.5) {
+		text += " instead of " + FormatLatency(usual)
 	}
 	return text
 }

@@ -17,6 +17,8 @@ type diagnosis struct {
 	// opaque has the calls that cannot be read, including those that get no reply.
 	opaque   map[link]points
 	troubles map[link][]*trouble
+	// waits has the requests that have waited for work, with their whole time.
+	waits map[link]points
 
 	// Many symptoms lead to one trouble, so its explanation and the mean latency of its past are cached.
 	explained map[*trouble]finding
@@ -55,6 +57,7 @@ func newDiagnosis(in Input) *diagnosis {
 		points:    make(map[link]points),
 		opaque:    make(map[link]points),
 		troubles:  make(map[link][]*trouble),
+		waits:     make(map[link]points),
 		explained: make(map[*trouble]finding),
 		usual:     make(map[*trouble]baseline),
 		twins:     make(map[*Series]points),
@@ -73,16 +76,18 @@ func newDiagnosis(in Input) *diagnosis {
 			d.opaque[l] = append(d.opaque[l], ps...)
 		}
 	}
-	d.links = sortLinks(d.points)
 	for _, all := range d.opaque {
 		all.sorted()
 	}
-	for _, all := range d.points {
-		ignoreSearches(all.sorted())
-		for _, ps := range groupBy(all, routeOf) {
+	d.links = sortLinks(d.points)
+	for _, l := range d.links {
+		ignoreSearches(d.points[l].sorted())
+		d.points[l] = d.discountWaits(l, d.points[l])
+		for _, ps := range groupBy(d.points[l], routeOf) {
 			ps[0].route.limit = findLimit(ps)
 		}
 	}
+	d.links = slicesx.Filter(d.links, func(l link) bool { return len(d.points[l]) > 0 })
 	return d
 }
 

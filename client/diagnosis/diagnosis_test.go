@@ -224,8 +224,8 @@ func TestTablesShowThePresent(t *testing.T) {
 	s.sendTraffic(2)
 	report, _ := s.watch(t)(s.now)
 	for _, e := range report.Edges {
-		if e.To.Name() == "db" && (e.Errors != e.Requests || e.Requests == 0) {
-			t.Errorf("%d of %d calls to db failed, want all", e.Errors, e.Requests)
+		if e.To.Name() == "db" && (e.Errors != 60 || e.Requests > 70) {
+			t.Errorf("%d of %d calls to db failed, want all 60, and at most an interval of good ones", e.Errors, e.Requests)
 		}
 	}
 	db, api := diagnosis.Endpoint{Namespace: "shop", Workload: "db"}, diagnosis.Endpoint{Namespace: "shop", Workload: "api"}

@@ -15,13 +15,13 @@
 // periods in which more requests than before had one status, failed, or were slow. One test decides: the
 // likelihood ratio (G) test of two shares. A change needs a log-likelihood ratio of 12, which chance reaches in
 // one of a million comparisons of independent requests. Requests fail in bursts, so it must also last for 10 s and
-// have four times the earlier odds.
+// have four times the earlier odds. The time in which a request waits for work does not count (wait.go).
 //
 // Where does it begin (where.go, suspect.go)? Bad requests are explained by calls that they made and the good
 // requests of the same route did not, by calls that account for their delay, or by calls that turned bad at the
 // same moment. The search follows such calls to their server, and repeats. Where the trail ends at calls that cannot
 // be read, or has no control, the cause is reported as not known. A program is not blamed for bad calls that its own
-// requests do not show (arrival.go).
+// requests do not show (arrival.go), or that a proxy has not passed on (proxy.go).
 //
 // Why (why.go)? At the end of the trail, all rules are asked, and the finding that says the most wins. Each kind
 // of cause has one rule, in the file why_KIND.go. Some rules also find faults in the state of pods alone.

@@ -270,7 +270,7 @@ func (in *incident) sendTraffic() {
 	probe := in.apps[0].addRoute("GET", "/healthz")
 	in.every(10*time.Second, func(at time.Time, _ int) { in.send(probe, at, "", 1) })
 	phase := in.duration(time.Minute, 5*time.Minute)
-	in.poll(in.addService("queue", "grpc", 1).addRoute("", "/Queue/Poll"), in.neighbour.pods[0].GetName(), 1+in.random.IntN(8), func(at time.Time) float64 {
+	in.poll(in.addService("queue", "grpc", 1).addRoute("", "/Queue/Take"), in.neighbour.pods[0].GetName(), 1+in.random.IntN(8), func(at time.Time) float64 {
 		return []float64{0.3, 0.9, 0}[at.Sub(in.start)/phase%3]
 	})
 }

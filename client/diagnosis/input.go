@@ -23,6 +23,8 @@ type Input struct {
 	ProxyRefusals []*Series
 	// ProxyServed has the requests that sidecars have served. Their routes have no names.
 	ProxyServed []*Series
+	// ProxyCalls has the calls by which a mesh's sidecars, or the proxies of its nodes, pass requests to a workload.
+	ProxyCalls []*Series
 	// LacksRows is set if the series are known to be incomplete, as when a node has not answered or has been removed.
 	LacksRows bool
 	// Backlogs has the latest one of each workload.
@@ -40,6 +42,15 @@ type Series struct {
 	Route Route
 	// Caller is zero unless the route is served.
 	Caller Endpoint
+	// Sidecar is set if the calls go to their dependency through a database proxy in their own pod.
+	Sidecar *Sidecar
+}
+
+// A Sidecar is a container that passes on the calls of its pod.
+type Sidecar struct {
+	Container string
+	// Calls has what it has sent to the dependency.
+	Calls []*Series
 }
 
 // An Endpoint is one end of a request. Exactly one of Workload, Service, Host,

@@ -55,6 +55,9 @@ func findLimit(all points) (limit baseline) {
 	if all[0].isSetup() {
 		return baseline{slowSetup, true}
 	}
+	if all[0].route.isWait {
+		return baseline{}
+	}
 	answered := all.where(point.isAnswered)
 	from := 0
 	for i, last := range answered {
@@ -116,7 +119,7 @@ func (d *diagnosis) mayBeUnnamedPolls(t *trouble) bool {
 	if r := t.route(); r.Name != "" || !r.HTTP() || t.bad.mean(point.took) < minPollTime {
 		return false
 	}
-	quick := d.points[t.link].where(func(p point) bool { return p.isAnswered() && p.Max < minPollTime })
+	quick := d.points[t.link].where(func(p point) bool { return p.isAnswered() && !p.route.isWait && p.Max < minPollTime })
 	return !d.hasStopped(quick, period{t.start.Add(step), t.end})
 }
 

@@ -21,6 +21,8 @@ type route struct {
 	Route
 	// limit is the latency from which a request is slow.
 	limit baseline
+	// isWait is set if its requests wait for work.
+	isWait bool
 }
 
 // A point is one cell of a series.

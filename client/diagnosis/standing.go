@@ -210,7 +210,7 @@ func (r *route) expectsAnswer() bool {
 		wasPrepared := r.Name == "" && r.Operation == "EXECUTE" // before the recording, so its text is not known
 		return r.isLogin() || wasPrepared || len(listTables(r)) > 0
 	}
-	return r.Served() && r.Name != "" && (r.Protocol == "http" || r.Protocol == "fastcgi")
+	return r.Served() && !r.isWait && r.Name != "" && (r.Protocol == "http" || r.Protocol == "fastcgi")
 }
 
 // addDeadEnd adds the calls to a name or an address that does not exist. Programs probe for those, so they

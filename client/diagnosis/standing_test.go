@@ -204,7 +204,7 @@ var casesWithoutPast = map[string]testCase{
 		plant: func(s *shop) {
 			s.poll(s.api.addRoute("GET", "/poll"), "load-v1-0", 20, func(time.Time) float64 { return 0 })
 		},
-		has: "20 still waiting",
+		has: `^\[\]$`, // not even an observation
 	},
 }
 

@@ -186,6 +186,9 @@ func (d *diagnosis) loginsAreNeeded(t *trouble) bool {
 // isNoticeable reports whether a person would notice the slow requests of t, and whether they are enough to raise the mean.
 func isNoticeable(t *trouble, during, past points) bool {
 	usual := past.mean(point.took)
+	if t.bad.percentile(0.5) <= past.percentile(0.5) {
+		return false // most requests of the route have always taken as long
+	}
 	return t.bad.mean(point.took) >= slowdownFactor*usual+noticeable && during.mean(point.took) >= usual+minMeanDelay
 }
 

@@ -12,7 +12,7 @@ var _ = addCases("healthy", map[string]testCase{
 		s.change(window{s.ago(faultAge), s.ago(faultAge - time.Second/2)}, "api", delay(3*time.Second))
 	}},
 	"long polls": {plant: func(s *shop) {
-		s.poll(s.addService("queue", "grpc", 1).addRoute("", "/Queue/Poll"), "api-v1-0", 20, func(at time.Time) float64 {
+		s.poll(s.addService("queue", "grpc", 1).addRoute("", "/Queue/Take"), "api-v1-0", 20, func(at time.Time) float64 {
 			return map[bool]float64{false: 0.9, true: 0}[at.After(s.ago(2*time.Minute))]
 		})
 	}},

@@ -95,7 +95,7 @@ func (d *diagnosis) findDoubt(t *trouble) string {
 			return fmt.Sprintf("its calls to %s are in trouble too, but nothing connects the two", d.name(c.peer))
 		}
 	}
-	return cmp.Or(d.findUnreadCalls(t), d.findDoubtWithoutPast(t))
+	return cmp.Or(d.findUnreadCalls(t), d.findDoubtOfWaits(t), d.findDoubtWithoutPast(t))
 }
 
 // findDoubtWithoutPast says why a delay that has no baseline need not begin at its workload, or returns "".
@@ -139,6 +139,9 @@ func (d *diagnosis) findUnreadCalls(t *trouble) string {
 
 // explainCalls explains the trouble of some calls by that of their server, or else by what kept them from it.
 func (d *diagnosis) explainCalls(t *trouble, visited []*trouble) *finding {
+	if f := d.findFaultInSidecar(t.present()); f != nil {
+		return f
+	}
 	// A resolver only passes on what it is told.
 	if !t.bad.mostly(point.isLookup) {
 		for _, server := range d.servers(t.peer) {

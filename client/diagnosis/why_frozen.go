@@ -3,6 +3,8 @@ package diagnosis
 import (
 	"fmt"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 // KindFrozen names a workload that runs, but reads no requests.
@@ -23,7 +25,10 @@ func (d *diagnosis) findFrozenEnd(t *trouble) *finding {
 	// The answer may lie unread in the socket of a caller that is itself frozen.
 	caller := podOf(t.bad[0])
 	serverRuns := d.usage(server, t.widen(-step)).CPU > 0 && !d.connectsFail(t)
-	if t.bad.mostly(point.isWaiting) && serverRuns && d.isStopped(t.self, caller, t.period) {
+	// A caller that only waits uses no CPU time either, so a server that is recorded must have answered.
+	_, seen := d.listBothEnds(t.link, t.bad)
+	wasAnswered := !d.isRecorded(server) || seen.during(t.period).any(point.isAnswered)
+	if t.bad.mostly(point.isWaiting) && serverRuns && wasAnswered && d.isStopped(t.self, caller, t.period) {
 		return d.newFrozen(t.self, caller, t)
 	}
 	if f := d.findSilentPods(server, t); f != nil {
@@ -72,9 +77,16 @@ func (d *diagnosis) findSilentPods(w Endpoint, t *trouble) *finding {
 		return nil
 	}
 	f := d.newFrozen(w, silent[0], t)
+	// One pod that has left requests unread shows that the mesh works.
+	isWithheld := func(pod string) bool { return d.findWithheld(w, pod, d.lastRead(w, pod, t), inner.end) != nil }
+	if !t.isServed() && len(slicesx.Filter(silent, isWithheld)) == len(silent) {
+		f = d.findWithheld(w, silent[0], d.lastRead(w, silent[0], t), inner.end)
+	}
 	switch {
 	case len(silent) > 1:
 		f.Pod = ""
+	case othersRead && f.Kind == KindUnreachable:
+		f.Summary = fmt.Sprintf("the requests do not reach one pod of %s: %s", d.name(w), f.Pod)
 	case othersRead:
 		f.Kind = KindReplica
 		f.Summary = fmt.Sprintf("one pod of %s has stopped answering: %s", d.name(w), f.Pod)
@@ -113,18 +125,23 @@ func isReadDuring(when period) func(point) bool {
 	}
 }
 
+// lastRead returns the start of the last request that a pod has read before it fell silent in t, or zero.
+func (d *diagnosis) lastRead(w Endpoint, pod string, t *trouble) (last time.Time) {
+	for _, p := range d.served(w).before(t.start.Add(step)) {
+		if podOf(p) == pod {
+			last = latest(last, p.Last)
+		}
+	}
+	return last
+}
+
 func (d *diagnosis) newFrozen(w Endpoint, pod string, t *trouble) *finding {
 	f := newFinding(KindFrozen, w, "%s has stopped answering", d.name(w))
 	f.Pod = pod
-	f.notBefore = t.began
-	for _, p := range d.served(w).before(t.start.Add(step)) {
-		if podOf(p) == pod {
-			f.notBefore = latest(f.notBefore, p.Last)
-		}
-	}
+	f.notBefore = latest(t.began, d.lastRead(w, pod, t))
 	f.addEvidence("it is running, but has read no request for %s", FormatLatency(t.end.Sub(f.notBefore)))
 	if d.isStopped(w, pod, t.period) {
-		f.addEvidence("it has used no CPU time, as if its process were stopped")
+		f.addEvidence("it has used no CPU time, so its process is stopped or nothing reaches it")
 	}
 	d.suggestKubectl(f, "describe", "pod", pod)
 	return f

@@ -39,8 +39,10 @@ func (d *diagnosis) findQueue(w Endpoint, t *trouble) (q queue, ok bool) {
 	if !t.isServed() || t.hasStatus() || !t.isDelayed() {
 		return q, false
 	}
-	q.served = d.served(w).during(t.period)
-	q.queued = q.served.where(point.isQueued)
+	// All routes of a pod share its workers, but only their own wait can have delayed these requests.
+	pods := setOf(t.bad, podOf)
+	q.served = d.served(w).during(t.period).where(func(p point) bool { return pods[podOf(p)] })
+	q.queued = q.served.like(t.bad).where(point.isQueued)
 	return q, ratio(q.queued.sum(point.queued), d.delay(t, t.bad.where(point.hasEnded))) >= minQueuedShare
 }
 

@@ -19,6 +19,26 @@ var _ = addCases(diagnosis.KindSlow, map[string]testCase{
 		plant: func(s *shop) { s.when("api", "GET", delay(400*ms)) },
 		want:  []string{"slow: api has become slow in GET /items"}, has: `took about 4\d\dms instead of 1?\d(\.\d)?ms`,
 	},
+	"a route that takes as long at both ends, beside quick ones": {
+		plant: func(s *shop) {
+			// The server has always been slow for another caller, so it has no change to show.
+			report := s.web.addRoute("GET", "/report")
+			report.work, report.spread = 500*ms, 0.01
+			s.addService("cron", "", 1)
+			s.change(window{s.start, s.recent.from}, "web", func(h *hop) {
+				if h.route == report {
+					h.work = map[string]time.Duration{"load": ms, "cron": 600 * ms}[h.from]
+				}
+			})
+			health := s.web.addRoute("GET", "/health")
+			s.every(100*ms, func(at time.Time, _ int) { s.send(health, at, "cron-v1-0", 10) })
+			s.every(time.Second, func(at time.Time, _ int) {
+				s.send(report, at, "cron-v1-0", 10)
+				s.send(report, at, "load-v1-0", 1)
+			})
+		},
+		want: []string{"slow: web has become slow in GET /report"}, lacks: "network",
+	},
 	"a stall in some requests that then succeed": {
 		plant: func(s *shop) { s.when("api", "GET", s.sometimes(0.5, delay(12*time.Second))) },
 		want:  []string{"slow: api has become slow in GET /items"},

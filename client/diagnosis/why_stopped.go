@@ -26,7 +26,7 @@ func (d *diagnosis) findStoppedCalls(l link, known []*finding) *finding {
 		return nil
 	}
 	t := d.findStop(l)
-	if t == nil || t.end.Before(d.Start) || !d.trafficGoesOnAround(t) {
+	if t == nil || t.end.Before(d.Start) || d.isIdle(l.self, t.period) || !d.trafficGoesOnAround(t) {
 		return nil
 	}
 	if slices.ContainsFunc(known, func(f *finding) bool { return d.canStop(f, t) }) {

@@ -45,11 +45,12 @@ func (d *diagnosis) findNetworkFault(t *trouble) *finding {
 		f.addEvidence("%s answers its other callers", to)
 	case d.isDelayedOutsideServer(t):
 		f = newFinding(KindUnreachable, t.peer, "the network between %s and %s is slow", from, to)
-		if d.hasSidecar(t.self) || d.hasSidecar(server) {
+		if d.isMeshed(t.self) || d.isMeshed(server) {
 			// A proxy may hold them as well as the network.
 			f.Summary = fmt.Sprintf("%s requests wait between it and %s program", possessive(from), possessive(to))
 		}
-		f.addEvidence("%s itself answered in %s", to, FormatLatency(d.served(server).during(t.period).percentile(0.5)))
+		_, seen := d.listBothEnds(t.link, t.bad)
+		f.addEvidence("%s itself answered in %s", to, FormatLatency(seen.during(t.period).percentile(0.5)))
 	default:
 		return nil
 	}
@@ -80,6 +81,9 @@ func (d *diagnosis) findSharedEnd(t *trouble) *finding {
 	if pods := groupBy(t.bad, podOf); w == t.self && len(pods) == 1 {
 		f.Pod = podOf(pods[0][0])
 		f.Summary = fmt.Sprintf("the network of pod %s is slow", f.Pod)
+	}
+	if d.isMeshed(w) {
+		f.Summary += ", or its proxy is"
 	}
 	f.addEvidence("all %d of its links have become slow on the way, such as that from %s to %s by %s",
 		max(ofCaller, ofServer), d.name(t.self), d.name(t.peer), FormatLatency(lag.added))
@@ -117,7 +121,7 @@ type lag struct {
 // measureLag compares the calls of a link during t with those before. ok is false if they are too few.
 func (d *diagnosis) measureLag(l link, t *trouble) (_ lag, ok bool) {
 	calls := d.points[l].where(point.isAnswered)
-	seen := d.served(d.servers(l.peer)[0]).where(func(p point) bool { return p.series.Caller == l.self && p.isAnswered() })
+	seen := d.listServedBy(l.peer).where(func(p point) bool { return p.series.Caller == l.self && p.isAnswered() })
 	outside := func(p period) time.Duration {
 		return calls.during(p).mean(point.took) - seen.during(p).mean(point.took)
 	}
@@ -129,7 +133,9 @@ func (d *diagnosis) measureLag(l link, t *trouble) (_ lag, ok bool) {
 // servesOthers reports whether a server answered other workloads than that of t meanwhile.
 func (d *diagnosis) servesOthers(w Endpoint, t *trouble) bool {
 	return d.served(w).during(t.widen(-step)).any(func(p point) bool {
-		return p.isGood() && p.series.Caller != t.self && p.series.Caller.Workload != ""
+		// Behind a sidecar, all requests seem to come from the server itself.
+		caller := p.series.Caller
+		return p.isGood() && caller != t.self && caller != w && caller.Workload != ""
 	})
 }
 
@@ -139,5 +145,14 @@ func (d *diagnosis) isDelayedOutsideServer(t *trouble) bool {
 	if !t.isDelayed() || t.hangs() || !d.isRecorded(server) || d.arrivedShare(server, t.period) < minReadShare {
 		return false
 	}
-	return ratio(d.served(server).during(t.period).mean(point.took), t.bad.mean(point.took)) < maxServerShare
+	sent, seen := d.listBothEnds(t.link, t.bad)
+	if len(seen.during(t.period)) == 0 {
+		return false
+	}
+	outside := func(p period) time.Duration { return sent.during(p).mean(point.took) - seen.during(p).mean(point.took) }
+	added := outside(t.period)
+	if before := (period{d.First, t.began.Add(-onset)}); len(seen.during(before)) > 0 {
+		added -= max(outside(before), 0)
+	}
+	return ratio(scale(added, sent.during(t.period).count()), d.delay(t, t.bad.during(t.period))) > 1-maxServerShare
 }

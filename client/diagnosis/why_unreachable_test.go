@@ -38,6 +38,14 @@ var _ = addCases(diagnosis.KindUnreachable, map[string]testCase{
 		},
 		want: []string{"unreachable: the network of pod api-v1-0 is slow"}, has: "all 3 of its links",
 	},
+	"a delay on the way to a route that has always been slow": {
+		plant: func(s *shop) {
+			s.cache.protocol = "redis"
+			s.api.routes[1].work, s.api.routes[1].spread = 300*ms, 0.01
+			s.when("api", "POST", func(h *hop) { h.lag += 600 * ms })
+		},
+		want: []string{"unreachable: the network between web and api is slow"}, has: `api itself answered in (29|3\d)\dms`,
+	},
 	"a delay on one link": {
 		plant: func(s *shop) { s.when("db", "", func(h *hop) { h.lag += 300 * ms }) },
 		want:  []string{"unreachable: the network between api and db is slow"}, lacks: "trivet",

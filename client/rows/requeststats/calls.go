@@ -20,6 +20,8 @@ const (
 	turnDelay = 4 * time.Second
 	// maxCalls limits the kinds of successful calls, and twice that all kinds.
 	maxCalls = 500
+	// maxLegs has room for each kind of call on its way through a sidecar.
+	maxLegs = 8 * maxCalls
 )
 
 // A Served identifies a request that a pod has served, or is serving.
@@ -48,6 +50,9 @@ type Call struct {
 
 	outcome    diagnosis.Outcome
 	start, end time.Time
+	leg        leg
+	// isSetup is set if the call opens a connection.
+	isSetup bool
 }
 
 // ReadCalls returns the calls that a pod began while it served a request, without those of other
@@ -56,7 +61,7 @@ type Call struct {
 func ReadCalls(ctx context.Context, r *rows.Reader, s Served) ([]Call, error) {
 	v := NewView(r, Query{Namespace: s.Namespace})
 	defer v.Close()
-	l := &callList{Served: s, ended: map[Call]*Call{}, waits: map[Call]*Call{}, resolved: map[string]bool{}}
+	l := &callList{Served: s, ended: map[Call]*Call{}, waits: map[Call]*Call{}, resolved: map[string]bool{}, legs: pathway{}}
 	err := l.read(ctx, v)
 	return l.sorted(), cmp.Or(err, l.gap)
 }
@@ -68,6 +73,8 @@ type callList struct {
 	ended, waits map[Call]*Call
 	// resolved holds the DNS names that exist.
 	resolved map[string]bool
+	// legs has the requests and the calls of each container.
+	legs pathway
 	// gap says why calls may be missing.
 	gap error
 }
@@ -150,8 +157,14 @@ func (l *callList) add(b rows.Batch) error {
 		}
 		// A row of several waiting calls has the start of the oldest.
 		isEarlier := r.Start().Before(l.Start) && !isTurn && (!isWaiting || r.Weight() == 1)
+		if l.catalog.isSidecar(selfOf(&k), k.Container) {
+			continue
+		}
+		if leg := l.legOf(&k); len(l.legs) < maxLegs || l.legs[leg] > 0 {
+			l.legs[leg] += float64(r.Weight())
+		}
 		switch {
-		case k.Served, l.isForeign(r), isEarlier, r.Start().After(l.End), l.catalog.isSidecar(selfOf(&k), k.Container):
+		case k.Served, l.isForeign(r), isEarlier, r.Start().After(l.End):
 		case isTurn && outcome == diagnosis.Undecoded: // bytes in one direction, such as logs
 		case k.Protocol == "dns" && outcome == diagnosis.Succeeded && r.Latency() < requestcount.Noticeable:
 			if len(l.resolved) < maxCalls {
@@ -163,6 +176,10 @@ func (l *callList) add(b rows.Batch) error {
 		}
 	}
 	return nil
+}
+
+func (l *callList) legOf(k *requestcount.Key) leg {
+	return l.catalog.legOf(k, k.Name, l.catalog.peerOf(k))
 }
 
 // isForeign reports whether a call belongs to another trace than the request.
@@ -180,6 +197,7 @@ func (l *callList) count(r *requestcount.Row, k *requestcount.Key, isTurn bool) 
 	key := Call{
 		Dependency: l.catalog.peerOf(k), Protocol: k.Protocol, Title: route.Title(), Result: describeResult(route, k.Status, outcome),
 		Failed: outcome != diagnosis.Succeeded && outcome != diagnosis.Undecoded, Averaged: isTurn, outcome: outcome,
+		leg: l.legOf(k), isSetup: isProxysOwn(k),
 	}
 	calls, n, start, end := l.ended, uint64(1), r.Start(), r.Start().Add(r.Latency())
 	if isTurn {
@@ -226,8 +244,22 @@ func (l *callList) hasFoundInstead(tried string) bool {
 	return false
 }
 
+// joinLegs returns each call once, even if it has passed through a sidecar.
+func (l *callList) joinLegs() (joined []*Call) {
+	r := l.legs.findRelay()
+	for _, c := range slices.AppendSeq(slices.Collect(maps.Values(l.ended)), maps.Values(l.waits)) {
+		if proxy, ok := r.proxyOf(c.leg); ok {
+			c.Dependency = proxy.server
+		} else if (r.isOfProxy(c.leg) && !c.isSetup) || r.isRepeat(c.leg) {
+			continue
+		}
+		joined = append(joined, c)
+	}
+	return joined
+}
+
 func (l *callList) sorted() []Call {
-	calls, all := []Call{}, slices.AppendSeq(slices.Collect(maps.Values(l.ended)), maps.Values(l.waits))
+	calls, all := []Call{}, l.joinLegs()
 	for _, c := range all {
 		// A resolver tries a name with each search domain. Only the shortest counts, if none exists.
 		isSearch := c.Protocol == "dns" && c.outcome == diagnosis.Rejected

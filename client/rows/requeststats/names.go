@@ -15,6 +15,9 @@ import (
 
 var clusterDNSService = Endpoint{Namespace: "kube-system", Service: "kube-dns"}
 
+// nodeProxy is the workload that carries the requests of all pods of a node in Istio's ambient mode.
+const nodeProxy = "ztunnel"
+
 // A catalog holds what the servers know of workloads.
 type catalog struct {
 	workloads map[Endpoint]*operatorv1.Workload
@@ -85,7 +88,7 @@ func (c catalog) findNeighbor(k *requestcount.Key) Endpoint {
 // isSidecar reports whether a container is a service mesh's proxy beside an application. In a
 // gateway, it is the application. Istio's ambient mode has one such proxy for all pods of a node.
 func (c catalog) isSidecar(workload Endpoint, name string) bool {
-	if workload.Workload == "ztunnel" {
+	if workload.Workload == nodeProxy {
 		return true
 	}
 	isAlone := func(p *operatorv1.Pod) bool { return len(p.GetContainers()) == 1 }
@@ -165,6 +168,8 @@ func (n peerNames) complete(k *requestcount.Key, peer Endpoint) Endpoint {
 type series struct {
 	*diagnosis.Series
 	node string
+	// isRepeat is set if another container of the pod has recorded the same requests.
+	isRepeat bool
 }
 
 // peer returns the caller or the dependency.

@@ -57,7 +57,8 @@ type Stats struct {
 	// Statuses divides Errors, and Reasons divides Undecoded, the most frequent first.
 	Statuses []Count `json:"statuses,omitempty"`
 	Reasons  []Count `json:"reasons,omitempty"`
-	// The latencies cover only answered requests, and are zero if there are none.
+	// The latencies cover only answered requests, and are zero if there are none. They leave
+	// out the routes that wait for work, unless there are no others.
 	// Percentiles are within 5% of the exact value.
 	P50 time.Duration `json:"p50"`
 	P90 time.Duration `json:"p90"`

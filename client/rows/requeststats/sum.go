@@ -14,7 +14,8 @@ const maxStatuses = 8
 
 // A sum adds up the cells of several series. The zero value is empty.
 type sum struct {
-	answered                       requestcount.Cell
+	// waits has the answered requests that have waited for work, and answered the others.
+	answered, waits                requestcount.Cell
 	unanswered, waiting, undecoded uint64
 	statuses, reasons              map[string]uint64
 }
@@ -22,6 +23,10 @@ type sum struct {
 func (s *sum) add(k *requestcount.Key, c *requestcount.Cell) {
 	if s.statuses == nil {
 		s.statuses, s.reasons = make(map[string]uint64), make(map[string]uint64)
+	}
+	answered := &s.answered
+	if (diagnosis.Route{Protocol: k.Protocol, Operation: k.Operation, Name: k.Name}).WaitsForWork() {
+		answered = &s.waits
 	}
 	switch k.Outcome {
 	case "undecoded":
@@ -33,20 +38,24 @@ func (s *sum) add(k *requestcount.Key, c *requestcount.Cell) {
 		s.unanswered += c.Requests
 	case "error":
 		s.statuses[diagnosis.DescribeStatus(k.Protocol, k.Status)] += c.Requests
-		s.answered.Merge(c)
+		answered.Merge(c)
 	default:
-		s.answered.Merge(c)
+		answered.Merge(c)
 	}
 }
 
-func (s *sum) requests() uint64 { return s.answered.Requests + s.unanswered }
+func (s *sum) requests() uint64 { return s.answered.Requests + s.waits.Requests + s.unanswered }
 
 // stats summarizes s as the requests of a period.
 func (s *sum) stats(period time.Duration) Stats {
+	timed := &s.answered
+	if timed.Requests == 0 {
+		timed = &s.waits
+	}
 	stats := Stats{
 		Requests: s.requests(), Unanswered: s.unanswered, Waiting: s.waiting, Undecoded: s.undecoded,
 		Statuses: sortCounts(s.statuses), Reasons: sortCounts(s.reasons),
-		P50: s.answered.Percentile(0.5), P90: s.answered.Percentile(0.9), P99: s.answered.Percentile(0.99), Max: s.answered.Max,
+		P50: timed.Percentile(0.5), P90: timed.Percentile(0.9), P99: timed.Percentile(0.99), Max: timed.Max,
 	}
 	for _, n := range s.statuses {
 		stats.Errors += n

@@ -297,12 +297,25 @@ func TestTablesFollowTheTrouble(t *testing.T) {
 	addSteady(m, now, 4*time.Minute, time.Minute, row{Workload: "shop/api", Route: "/", Status: "200"})
 	addSteady(m, now, time.Minute, 0, row{Workload: "shop/api", Route: "/", Status: "500", Outcome: "error"})
 	r := f.read(Query{})
-	if s := r.Workloads[0].Served; !r.SinceTrouble || s.Errors != s.Requests || s.Errors < 50 {
-		t.Errorf("since %s, %d of %d requests failed; want all, since %s", r.Start, s.Errors, s.Requests, now.Add(-time.Minute))
+	if s := r.Workloads[0].Served; !r.SinceTrouble || s.Errors != 60 || s.Requests > 65 {
+		t.Errorf("since %s, %d of %d requests failed; want all 60 since %s", r.Start, s.Errors, s.Requests, now.Add(-time.Minute))
 	}
 	r = f.read(Query{Period: DefaultPeriod})
 	if s := r.Workloads[0].Served; r.SinceTrouble || s.Errors != 60 || s.Requests != 240 {
 		t.Errorf("in a given period, %d of %d requests failed, want 60 of 240", s.Errors, s.Requests)
+	}
+}
+
+func TestTablesIncludeTheFirstFailure(t *testing.T) {
+	for _, age := range []time.Duration{3 * time.Second, 12 * time.Second, 30 * time.Second} {
+		f := newFleet(t)
+		m, first := f.addNode("a"), time.Now().Add(-age-requestcount.FineStep).Truncate(requestcount.FineStep)
+		m.AddRequests(5, row{Time: first, Workload: "shop/api", Route: "/", Status: "200"})
+		m.AddRequests(3, row{Time: first.Add(time.Second), Workload: "shop/api", Route: "/", Status: "500", Outcome: "error"})
+		r := f.read(Query{})
+		if s := r.Workloads[0].Served; len(r.Causes) != 1 || r.Start.After(r.Causes[0].Since) || s.Errors != 3 || s.Requests != 8 {
+			t.Errorf("since %s, %d of %d requests failed, want 3 of 8; causes: %v", r.Start, s.Errors, s.Requests, r.Causes)
+		}
 	}
 }
 

@@ -252,7 +252,7 @@ type sidecars struct {
 	// meshed has their workloads.
 	meshed map[Endpoint]bool
 	// These are as in [diagnosis.Input].
-	served, refusals []*diagnosis.Series
+	served, calls, refusals []*diagnosis.Series
 }
 
 func (p *sidecars) add(c catalog, s *requestcount.Series) {
@@ -265,6 +265,9 @@ func (p *sidecars) add(c catalog, s *requestcount.Series) {
 	case s.Status == "ECONNREFUSED" && c.callsOwnPod(&s.Key):
 		route.Dependency = self
 		p.refusals = append(p.refusals, &diagnosis.Series{Series: s, Route: route})
+	case self.Workload == nodeProxy || c.callsOwnPod(&s.Key):
+		route.Dependency = c.peerOf(&s.Key)
+		p.calls = append(p.calls, &diagnosis.Series{Series: s, Route: route})
 	}
 }
 
@@ -276,7 +279,7 @@ func (w *Window) listSeries() (all []series, proxies sidecars) {
 		if w.catalog.isSidecar(selfOf(&s.Key), s.Container) {
 			proxies.add(w.catalog, s)
 		} else {
-			all = append(all, series{&diagnosis.Series{Series: s}, node})
+			all = append(all, series{Series: &diagnosis.Series{Series: s}, node: node})
 		}
 	}
 	for node, table := range w.counts {
@@ -293,7 +296,7 @@ func (w *Window) listSeries() (all []series, proxies sidecars) {
 		}
 	}
 	w.catalog.nameSeries(all)
-	return all, proxies
+	return w.catalog.joinLegs(all), proxies
 }
 
 // Report summarizes the window. No node has rows from before moduleStart.
@@ -304,7 +307,7 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 		Namespace: w.query.Namespace,
 		First:     latest(w.first, moduleStart), Start: earliest(latest(start, moduleStart), w.end), Complete: w.end, End: w.end,
 		Workloads: w.catalog.workloads, Orphans: w.catalog.orphans, Backlogs: w.backlogs,
-		ProxyServed: proxies.served, ProxyRefusals: proxies.refusals, LacksRows: w.lacksRows,
+		ProxyServed: proxies.served, ProxyCalls: proxies.calls, ProxyRefusals: proxies.refusals, LacksRows: w.lacksRows,
 	}
 	for _, s := range all {
 		in.Series, in.Complete = append(in.Series, s.Series), earliest(in.Complete, cmp.Or(w.nodeEnds[s.node], w.end))
@@ -325,15 +328,16 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 	}
 	// What had requests in the period keeps its line, even if it has none since the trouble began.
 	all = slicesx.Filter(all, func(s series) bool {
-		return s.Outcome == "waiting" || slices.ContainsFunc(s.Cells, func(c *requestcount.Cell) bool { return !c.First.Before(start) })
+		isRecent := slices.ContainsFunc(s.Cells, func(c *requestcount.Cell) bool { return !c.First.Before(start) })
+		return !s.isRepeat && (isRecent || s.Outcome == "waiting")
 	})
 	if w.query.Buckets > 0 {
 		w.addBuckets(r, all, in.Complete)
 	}
 	if len(r.Causes) > 0 && r.Causes[0].Ended.IsZero() && !r.Causes[0].Older && w.query.Period == 0 {
-		// The first interval of the trouble is partly from before it.
-		step := w.stepAt(r.Causes[0].Since)
-		if onset := align(r.Causes[0].Since, step).Add(step); onset.After(r.Start) && w.end.Sub(onset) >= w.fineStep {
+		// The first interval of the trouble is partly from before it, but can hold all of its failures.
+		since := r.Causes[0].Since
+		if onset := align(since, w.stepAt(since)); onset.After(r.Start) && w.end.Sub(onset) >= w.fineStep {
 			r.Start, r.SinceTrouble, start = onset, true, onset
 		}
 	}

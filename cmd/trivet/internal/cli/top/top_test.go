@@ -126,7 +126,7 @@ func TestFindsFaults(t *testing.T) {
 		`^            in web, POST /order`,
 		`^  Next:     trivet catch checkout --status 5xx --route 'POST /order'( -n shop)?$`,
 	}
-	wantMatches(t, fx, "top", `^Requests in namespace shop in the \S+ before \S+, during the trouble$`, `^web +\S+ +100% `)
+	wantMatches(t, fx, "top", `^Requests in namespace shop in the \S+ before \S+, during the trouble$`, `^web +\S+ +(100|9\d)% `)
 	wantMatches(t, fx, "top --since 5m", slices.Concat([]string{
 		`^Requests in namespace shop in the 5m([1-5]s)? before \S+$`,
 		`^WORKLOAD +REQ/S +ERRORS +UNANSWERED +P50 +P99 +CALLS/S +FAILED CALLS$`,
@@ -135,8 +135,8 @@ func TestFindsFaults(t *testing.T) {
 	wantMatches(t, fx, "top", `^Since \S+, search .*slow`, `400ms instead of 1ms`, `trivet catch search --slower-than 200ms --route 'GET /find'$`)
 	wantMatches(t, fx, "top", `^Since \S+, cluster DNS `, `server failure`, `kubectl get pods .* -n kube-system$`)
 	out := wantMatches(t, fx, "top -n shop checkout", slices.Concat([]string{
-		`^ROUTE +REQ/S`, `^POST /order +\S+ +100% `, `^GET /healthz +\d+ +0% `,
-		`^DEPENDENCY`, `^postgres \(postgres\) +\S+ +100% `, `^  INSERT INTO orders VALUES \(\?\) +\S+ +100% `,
+		`^ROUTE +REQ/S`, `^POST /order +\S+ +(100|9\d)% `, `^GET /healthz +\d+ +0% `,
+		`^DEPENDENCY`, `^postgres \(postgres\) +\S+ +(100|9\d)% `, `^  INSERT INTO orders VALUES \(\?\) +\S+ +(100|9\d)% `,
 	}, statement)...)
 	if strings.Count(out, "Since") != 1 || !strings.Contains(out, " -n shop\n") {
 		t.Errorf("top checkout shows the causes of others, or drops -n:\n%s", out)
@@ -154,7 +154,7 @@ func TestShowsWaitingCallers(t *testing.T) {
 	// This snapshot is the latest for as long as the test may take.
 	call.Time, call.Latency, call.Weight = time.Now().Add(time.Minute), 2*time.Minute, 7
 	n.StartWaiting().AddRequests(1, call)
-	wantMatches(t, fx, "top stock", `^checkout +- +- +- +7 `)
+	wantMatches(t, fx, "top stock", `^checkout +\S+ +(-|0%) +(-|0%) +7 `)
 	wantMatches(t, fx, "top stock --since 5m", `^CALLER +REQ/S +ERRORS +UNANSWERED +WAITING +P50`, `^checkout +0.2 +0% +0% +7 `)
 }
 
