@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 	"unicode"
-	"unicode/utf8"
 )
 
 // Column is one column of a table of T.
@@ -45,7 +44,7 @@ func writeTable[T any](w io.Writer, items []T, columns []Column[T], wide bool, w
 			cell = elide(cell, widths[i])
 			line += cell
 			if i < len(row)-1 {
-				line += strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)+gap)
+				line += strings.Repeat(" ", widths[i]-Width(cell)+gap)
 			}
 		}
 		b.WriteString(strings.TrimRight(line, " "))
@@ -74,7 +73,7 @@ func columnWidths(rows [][]string, width int) []int {
 	widths := make([]int, len(rows[0]))
 	for _, row := range rows {
 		for i, cell := range row {
-			widths[i] = max(widths[i], utf8.RuneCountInString(cell))
+			widths[i] = max(widths[i], Width(cell))
 		}
 	}
 	if width <= 0 {
@@ -100,23 +99,12 @@ func columnWidths(rows [][]string, width int) []int {
 	return widths
 }
 
-// elide replaces the middle of a cell longer than n runes with "..".
-func elide(cell string, n int) string {
-	runes := []rune(cell)
-	if len(runes) <= n {
-		return cell
-	}
-	keep := n - 2
-	head := (keep + 1) / 2
-	return string(runes[:head]) + ".." + string(runes[len(runes)-(keep-head):])
-}
-
-// Clean makes untrusted text safe to print on one line. It replaces line breaks and
-// tabs with spaces, and other non-printable characters with '?'.
+// Clean makes untrusted text safe to print on one line. It replaces line breaks, tabs
+// and special spaces with spaces, and other non-printable characters, such as bidirectional controls, with '?'.
 func Clean(text string) string {
 	return strings.Map(func(r rune) rune {
 		switch {
-		case r == '\n' || r == '\t' || r == '\r':
+		case r == '\n' || r == '\t' || r == '\r' || unicode.Is(unicode.Zs, r):
 			return ' '
 		case unprintable(r):
 			return '?'

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"trivet/internal/output/render"
 	"trivet/rowset"
@@ -138,11 +137,7 @@ func (w *rowWriter) endCell(buf []byte, start, i int, t rowset.Type) []byte {
 	}
 	width := len(buf) - start
 	if t == rowset.Text || t == rowset.Duration {
-		for _, c := range buf[start:] {
-			if !utf8.RuneStart(c) {
-				width--
-			}
-		}
+		width = render.Width(buf[start:])
 	}
 	if width > w.widths[i] && width <= maxWidth {
 		w.widths[i] = width
