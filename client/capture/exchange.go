@@ -32,7 +32,7 @@ type Origin struct {
 	// Pod is set if the exchange was caught there, with the application's response. It then has
 	// no local process.
 	Pod string
-	// Network is "tcp" or "unix", and Address is that of the local process.
+	// Network is "tcp" or "unix", and Address is that of the local process. A replay to a session or a workload has "pod".
 	Network, Address string
 	// Dial opens another connection to the local process. It is not encoded.
 	Dial func(context.Context) (net.Conn, error) `json:"-"`

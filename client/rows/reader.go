@@ -24,6 +24,7 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/rowset"
 	"trivet/rowset/requestcount"
@@ -68,6 +69,8 @@ type Reader struct {
 	// OnSlow, if set, is called when an operation has waited for a node for some seconds. The wait
 	// lasts as long as the context allows. Calls can be concurrent and repeated.
 	OnSlow func(node string)
+	// OnGap, if set, is called for each period that a [WarningGap] describes. Calls can be concurrent and repeated.
+	OnGap func(*rowv1.Gap)
 }
 
 // A Failure is an error from one node.

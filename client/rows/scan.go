@@ -191,7 +191,14 @@ func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out c
 		scan.Step = durationpb.New(req.Step)
 	}
 	var gaps []*rowv1.Gap
-	defer func() { s.log.addGaps(n.name, gaps) }()
+	defer func() {
+		s.log.addGaps(n.name, gaps)
+		for _, g := range gaps {
+			if s.reader.OnGap != nil {
+				s.reader.OnGap(g)
+			}
+		}
+	}()
 	stream, resp, err := n.startScan(ctx, cancel, scan)
 	for err == nil {
 		if len(resp.GetGaps()) > 0 {

@@ -129,6 +129,9 @@ func (f *fixture) testFailover(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	f.StartIntercept(t, harness.InterceptOptions{Name: "outlived", LocalPort: harness.FreePort(t)}).Await(t, waitTimeout, "active", 0)
+	viewer := f.open(t, viewerContext, "intercepts")
+	viewer.awaitText(`tr[id$=":outlived"] .badge.ok`, "active")
 	first := f.Leader(t)
 	f.PreferServer(t, first)
 	b := f.open(t, harness.OperatorContext, "cluster")
@@ -160,6 +163,11 @@ func (f *fixture) testFailover(t *testing.T) {
 	b.awaitText("#leader", "None")
 	b.await(`!document.querySelector("#survived")`)
 	b.screenshot("no-leader")
+	viewer.awaitText(`tr[id$=":outlived"] .badge.warn`, "not known")
+	viewer.awaitText("#stale:not([hidden])", "no server is ready")
+	viewer.awaitText("#live", "May be stale")
+	viewer.follow("workloads")
+	viewer.awaitText(`[id="workload-default/web"]`, "not known")
 	kill(rest[1])
 	b.awaitText("#stale:not([hidden])", "Retrying")
 	b.awaitText("#servers", "server-1")

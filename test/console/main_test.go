@@ -45,6 +45,7 @@ func TestConsole(t *testing.T) {
 	t.Run("ClusterPages", f.testClusterPages)
 
 	t.Run("Requests", f.testRequests)
+	t.Run("Selection", f.testSelection)
 
 	// Modules.
 	t.Run("BuiltinModule", f.testBuiltinModule)
@@ -53,6 +54,7 @@ func TestConsole(t *testing.T) {
 	t.Run("Application", f.testApplication)
 
 	// These come last because they change the cluster for good.
+	t.Run("CatchRecovers", f.testCatchRecovers)
 	t.Run("OperatorActions", f.testOperatorActions)
 	t.Run("Failover", f.testFailover)
 	t.Run("ManyNodes", f.testManyNodes) // its nodes stay behind as dead ones

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/client"
+	"trivet/node/observe/store"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/test/kit/fakemanager"
@@ -48,6 +49,7 @@ func TestServiceMap(t *testing.T) {
 		s.checkHostileRows()
 		s.checkHostileProfile()
 	})
+	t.Run("Gaps", func(t *testing.T) { startSimulation(t, browser).checkGaps() })
 	t.Run("Large", func(t *testing.T) { startSimulation(t, browser).checkLargeMap(10) })
 	t.Run("LargeNamespace", func(t *testing.T) { startSimulation(t, browser).checkLargeMap(1) })
 }
@@ -192,6 +194,36 @@ func (s *simulation) checkWorkload() {
 	s.awaitText("[data-problem=missing]", "no workload")
 }
 
+// checkGaps checks that a chart tells a time without requests from a time without a node.
+func (s *simulation) checkGaps() {
+	ago := func(seconds int) time.Time { return s.now.Add(-time.Duration(seconds) * time.Second) }
+	s.follow("no/such/page")
+	other := rowtest.AddNode(s.t, s.manager, "node-2")
+	other.StartRequests()
+	s.node.Store.RecordGap("requests", store.Gap{Cause: store.CauseCrash, From: ago(140), To: ago(40)})
+	for second := 180; second >= 0; second-- {
+		if second > 140 || second < 40 {
+			s.record("", "shop/web", rowtest.Request{Time: ago(second), Operation: "GET", Route: "/", Status: "200"})
+		}
+	}
+	awaitRates := func(from, to int, condition string) {
+		s.t.Helper()
+		s.await(fmt.Sprintf(`(c => (rates => rates.length && rates.every(rate => %s))(
+			c.series[0].values.filter((_, i) => c.times[i] >= %d && c.times[i] <= %d)))(
+			JSON.parse(document.querySelector("#chart-served").dataset.chart))`, condition, ago(from).Unix(), ago(to).Unix()))
+	}
+	s.follow("workloads/shop/web")
+	awaitRates(30, 15, "rate > 0")
+	awaitRates(139, 45, "rate === null")
+	awaitRates(220, 190, "rate === 0")
+	s.screenshot("workload-gap")
+	s.manager.Change(func() { s.manager.Nodes[1].Connected = false })
+	other.Stop()
+	s.awaitText("#warnings", "node-2")
+	awaitRates(220, 190, "rate === null")
+	awaitRates(30, 15, "rate > 0")
+}
+
 // checkHostileRows relies on the tab to report scripts that run or are blocked.
 func (s *simulation) checkHostileRows() {
 	const name = `"><img src=x onerror=alert(1)>`
@@ -220,6 +252,7 @@ func (s *simulation) checkHostileProfile() {
 	b, t := s.tab, s.t
 	b.visit("workloads/shop/checkout/profile?for=3s")
 	b.awaitText("#functions", rowScript)
+	b.wantSameOnReturn("#profile")
 	b.await(frame + `.querySelector("#stack-chart").innerText.includes("onerror=alert")`)
 	if got := fetchLink(b, "#folded"); !strings.Contains(got, ";main;"+rowScript) {
 		t.Errorf("folded stacks = %s, want the symbol", got)

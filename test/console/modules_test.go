@@ -17,6 +17,7 @@ import (
 
 	"trivet/modules"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )
 
@@ -62,16 +63,22 @@ func (f *fixture) testBuiltinModule(t *testing.T) {
 }
 
 func (f *fixture) testWatch(t *testing.T) {
+	f.nameProcesses(t)
 	b := f.open(t, harness.ClientContext, "workloads/"+harness.Namespace+"/"+harness.Workload+"/watch")
 	eval[bool](b, `document.querySelector("#field-module").value = "open-snoop", true`)
 	b.fill("#field-params", "failed_only=true")
 	b.click("#watch")
 	b.awaitText("#watched .badge", "running")
-	f.Curl(t.Context(), t, f.V4.URL("no-such-page"))
-	b.awaitText("#rows", "no-such-page")
+	wait.Until(t, "the node knows the workload's processes, and reports the file", func() bool {
+		f.Curl(t.Context(), t, f.V4.URL("no-such-page"))
+		return strings.Contains(b.text("#rows"), "no-such-page")
+	})
 	b.screenshot("workload-watch")
 	b.click("#stop")
+	b.awaitText("#watched .badge", "stopped")
 	wait.Until(t, "the module has ended", func() bool { return !strings.Contains(f.MustRun(t, "module", "list").Out, "watched") })
+	b.wantSameOnReturn("#watched")
+	b.awaitText("#rows", "no-such-page")
 
 	b.visit("workloads/" + harness.Namespace + "/" + harness.Workload + "/watch?module=open-snoop&params=colour=red")
 	b.awaitText("main", "colour")
@@ -79,13 +86,17 @@ func (f *fixture) testWatch(t *testing.T) {
 
 func (f *fixture) testModules(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "modules")
-	second := f.AddNode(t, secondNode, []byte("workloads: []"))
+	second := f.AddNode(t, secondNode, fmt.Appendf(nil, idleWorkload, netnstest.New(t).Path))
 	f.checkRollout(t, b)
-	checkSQL(t, b)
+	f.checkSQL(t, b)
+	b.follow("workloads/default/idle")
+	b.awaitText("#catch-failing", "Catch")
+	b.awaitText(".page-header .badge.ok", "1 of 1 ready")
 
-	if err := second.Stop(); err != nil {
+	if err := second.Kill(); err != nil {
 		t.Fatal(err)
 	}
+	t.Run("DeadNode", f.checkDeadNode)
 	b.visit("sql?sql=" + url.QueryEscape(`SELECT node, command, count(*) AS runs FROM "exec-snoop" GROUP BY 1, 2 ORDER BY 3 DESC LIMIT 8`))
 	b.awaitText("#warnings", secondNode)
 	b.awaitText("#rows td", harness.NodeName)
@@ -95,6 +106,46 @@ func (f *fixture) testModules(t *testing.T) {
 		return f.Trivet(t, harness.OperatorContext, "admin", "node", "delete", secondNode).Code == 0
 	})
 	f.MustRun(t, "module", "delete", "exec-snoop")
+}
+
+// idleWorkload has a port whose name and number say nothing about its protocol.
+const idleWorkload = `workloads: [{namespace: default, name: idle, pods: [
+  {name: idle-0, netns: %q, ip: 10.99.0.2, containers: [{name: app, ports: [{port: 5000}]}]}]}]`
+
+// checkDeadNode checks what a viewer sees while the second node is dead.
+func (f *fixture) checkDeadNode(t *testing.T) {
+	const reason = "idle: pod idle-0 is on node node-2, where trivet is not connected"
+	b := f.open(t, viewerContext, "workloads")
+	b.awaitText(`[id="workload-default/idle"] .badge.warn`, "not known")
+	b.awaitText(`[id="workload-default/web"] .badge.ok`, "1/1")
+	b.screenshot("dead-node")
+	if note := f.Trivet(t, viewerContext, "list").Err; !strings.Contains(note, reason) {
+		t.Errorf("trivet list says %q, want %q", note, reason)
+	}
+	for _, page := range []string{"workloads", "workloads/default/idle", "workloads/default/idle/pods"} {
+		b.follow(page)
+		b.awaitText("#stale:not([hidden])", reason)
+		b.awaitText("#live", "May be stale")
+		b.awaitText("main .badge.warn", "not known")
+	}
+	b.follow("workloads/default/web/pods")
+	b.await(`stale.hidden && live.innerText === "Live"`)
+	b.follow("modules/exec-snoop")
+	b.awaitText("#instance-"+secondNode, "absent")
+	b.awaitText("#running", "1 of 2")
+}
+
+// wantSameOnReturn leaves the page and goes back, and checks that an element has not changed.
+func (b *tab) wantSameOnReturn(selector string) {
+	b.t.Helper()
+	html := `document.querySelector(` + quote(selector) + `)?.innerHTML.replace(/\s/g, "")`
+	before := eval[string](b, html)
+	b.follow("no/such/page")
+	b.await(`(history.back(), true)`)
+	b.await(html)
+	if after := eval[string](b, html); after != before {
+		b.t.Errorf("%s after going back:\n%s\nwant:\n%s", selector, after, before)
+	}
 }
 
 func (f *fixture) checkRollout(t *testing.T, b *tab) {
@@ -178,7 +229,7 @@ func fetchLink(b *tab, selector string) string {
 	return eval[string](b, `fetch(document.querySelector(`+quote(selector)+`).href).then(r => r.text())`)
 }
 
-func checkSQL(t *testing.T, b *tab) {
+func (f *fixture) checkSQL(t *testing.T, b *tab) {
 	marker := rand.Text()[:8]
 	if err := exec.Command("/bin/true", marker, rowScript).Run(); err != nil {
 		t.Fatal(err)
@@ -200,9 +251,17 @@ func checkSQL(t *testing.T, b *tab) {
 	b.load(eval[string](b, "location.href"))
 	b.awaitText("#rows th", rowScript)
 	b.awaitText("#rows td", large)
-	if got := fetchLink(b, "#result [download]"); !strings.Contains(got, ":"+large+",") {
-		t.Errorf("download = %s, want the number %s", got, large)
+	if err := exec.Command("/bin/true", marker, rowScript, "later").Run(); err != nil {
+		t.Fatal(err)
 	}
+	query := eval[string](b, `document.querySelector("#sql").value`)
+	wait.Until(t, "the query has another result", func() bool { return strings.Contains(f.MustRun(t, "sql", query, "-o", "jsonl").Out, "later") })
+	b.wantSameOnReturn("#result")
+	if got := fetchLink(b, "#result [download]"); !strings.Contains(got, ":"+large+",") || strings.Contains(got, "later") {
+		t.Errorf("download = %s, want the page's row with the number %s", got, large)
+	}
+	b.click("#live")
+	b.awaitText("#rows", "later")
 	b.fill("#field-namespace", "elsewhere")
 	b.click("#run")
 	b.awaitText("#result", "No rows")

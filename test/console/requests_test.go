@@ -133,9 +133,7 @@ func (f *fixture) testRequests(t *testing.T) {
 	intercept.Interrupt(t)
 	b.awaitText("#capture-summary", "no intercept is running")
 	b.awaitText("#exchange", "GET /api/products/")
-	b.click("#replay")
-	b.awaitText(".toast", "no session or intercept")
-	b.click(".toast button")
+	b.awaitText("#exchange:not(:has(#replay))", "no session or intercept")
 	b.click("#clear")
 	b.confirm()
 	b.awaitText("main", "No requests yet")
@@ -268,6 +266,7 @@ func (b inspection) checkHostileRequests() {
 	}
 	defer conn.Close()
 	fmt.Fprint(conn, "GET /api/events HTTP/1.1\r\nHost: checkout.shop\r\n\r\n")
+	b.selectRequest("/api/events")
 	b.awaitText("#response", "Waiting for the local process")
 	b.screenshot("requests-pending")
 	close(b.shop.release)
@@ -282,7 +281,7 @@ func (b inspection) checkFullCapture() {
 	b.awaitText("#capture-summary", "5 older evicted")
 	b.awaitText(".pager", "1–50 of 1,000")
 	b.screenshot("requests-full")
-	for _, selector := range []string{"tr:nth-child(9) [data-row]", "[rel=next]", "#follow"} {
+	for _, selector := range []string{"tr:nth-child(9) [data-row]", "[rel=next]", "#newest"} {
 		b.t.Logf("1,000 requests: a click on %s took %.0f ms", selector, eval[float64](b.tab, `new Promise(resolve => {
 			const start = performance.now();
 			document.addEventListener("console:render", () => resolve((document.body.offsetHeight, performance.now() - start)), {once: true});

@@ -67,6 +67,8 @@ type Handler struct {
 	Match func(inspector.Detail) error
 	// Warn receives an error, possibly with a hint, that says why requests are being missed.
 	Warn func(error)
+	// Recover is called when the pods watch again after a warning.
+	Recover func()
 }
 
 // Validate checks s without contacting the cluster.
@@ -162,22 +164,34 @@ func listTCPPorts(ctx context.Context, pool *client.Pool, namespace, name string
 	if err != nil || len(resp.GetWorkloads()) != 1 {
 		return nil
 	}
-	hasSeveral := func(p *operatorv1.Pod) bool { return len(p.GetContainers()) > 1 }
-	hasApplication := slices.ContainsFunc(resp.GetWorkloads()[0].GetPodDetails(), hasSeveral)
-	for _, p := range resp.GetWorkloads()[0].GetPorts() {
+	for _, p := range ListPorts(resp.GetWorkloads()[0]) {
+		ports = append(ports, fmt.Sprint(p.Number, "/TCP"))
+	}
+	slices.Sort(ports)
+	return ports
+}
+
+// ListPorts returns the names and numbers of the ports at which a catch can wait. w must have its pods' details.
+func ListPorts(w *operatorv1.Workload) (ports []client.InterceptPort) {
+	add := func(name string, number int, protocol string) {
+		if protocol == "TCP" && !slices.ContainsFunc(ports, func(p client.InterceptPort) bool { return p.Number == number }) {
+			ports = append(ports, client.InterceptPort{Name: name, Number: number, Protocol: protocol})
+		}
+	}
+	hasApplication := slices.ContainsFunc(w.GetPodDetails(), func(p *operatorv1.Pod) bool { return len(p.GetContainers()) > 1 })
+	for _, p := range w.GetPorts() {
 		// A mesh's sidecar declares a port for its metrics. In a gateway, the proxy is the application.
-		isOfSidecar := hasApplication && kube.IsMeshProxy(p.GetContainer())
-		if p.GetProtocol() == "TCP" && !isOfSidecar {
-			ports = append(ports, fmt.Sprint(p.GetPort(), "/TCP"))
+		if !hasApplication || !kube.IsMeshProxy(p.GetContainer()) {
+			add(p.GetName(), int(p.GetPort()), p.GetProtocol())
 		}
 	}
 	// A container need not declare the port that a Service leads to.
-	for _, p := range resp.GetWorkloads()[0].GetServicePorts() {
-		if _, err := strconv.Atoi(p.GetTarget()); err == nil && p.GetProtocol() == "TCP" {
-			ports = append(ports, p.GetTarget()+"/TCP")
+	for _, p := range w.GetServicePorts() {
+		if number, err := strconv.Atoi(p.GetTarget()); err == nil {
+			add(p.GetName(), number, p.GetProtocol())
 		}
 	}
-	return slices.Compact(slices.Sorted(slices.Values(ports)))
+	return ports
 }
 
 // A watcher turns the events of a session into calls of a Handler.
@@ -191,6 +205,8 @@ type watcher struct {
 	// matches includes the exchanges that were lost in this process, because the session counts them.
 	matches uint64
 	ready   bool
+	// troubled is set from a warning about the pods until they watch again.
+	troubled bool
 	// own is nil unless reads are repeated.
 	own *Dialer
 }
@@ -258,7 +274,7 @@ func (w *watcher) handle(ctx context.Context, e client.Event) error {
 	switch e.Kind {
 	case client.EventCaught:
 		return w.report(ctx, e)
-	case client.EventActive:
+	case client.EventActive, client.EventResumed:
 		w.checkReady()
 	case client.EventRenewed:
 		w.records.Add(w.session.ID())
@@ -269,9 +285,11 @@ func (w *watcher) handle(ctx context.Context, e client.Event) error {
 		if e.Err != nil {
 			problem.Meta = errs.From(e.Err).Meta // it tells a new problem from a repetition
 		}
+		w.troubled = true
 		w.Warn(problem)
 	case client.EventWaiting:
 		if w.ready {
+			w.troubled = true
 			w.Warn(errors.New("the catch is interrupted and may miss requests: " + e.Message))
 		}
 	}
@@ -285,10 +303,15 @@ func (w *watcher) checkReady() {
 			statuses = append(statuses, status)
 		}
 	}
-	if !w.ready && len(statuses) == len(w.intercepts) {
-		w.ready = true
+	switch {
+	case len(statuses) < len(w.intercepts):
+		return
+	case !w.ready:
 		w.Ready(statuses)
+	case w.troubled:
+		w.Recover()
 	}
+	w.ready, w.troubled = true, false
 }
 
 func (w *watcher) report(ctx context.Context, e client.Event) error {

@@ -31,6 +31,9 @@ type History struct {
 	// The caller may set both. Such a workload gets the replays that no session or intercept takes.
 	OwnCluster string
 	DialOwn    func(context.Context, capture.Destination) (net.Conn, error)
+	// Detach, if set, makes a replay from this process return once it has begun. Detach gets a function that the
+	// caller must run. That keeps the replay visible to every History, until it ends or the context is done.
+	Detach func(run func(context.Context))
 
 	stateDir string
 	archive  archive
@@ -175,20 +178,43 @@ func (h *History) replay(ctx context.Context, req replayRequest) (string, error)
 	if err != nil {
 		return "", err
 	}
-	p, _ := h.findReceiver(req.ID, e)
+	p, name, err := h.chooseReceiver(req.ID, e)
 	switch {
-	case p == nil && len(h.Errors) == 0 && h.DialOwn != nil && e.Cluster == h.OwnCluster:
-		dial := func(ctx context.Context) (net.Conn, error) { return h.DialOwn(ctx, e.Destination) }
-		d, err := h.replayFromHere(ctx, req, capture.Origin{Network: "tcp", Address: fmt.Sprint(e.Workload, ":", e.Port), Dial: dial})
-		return d.ID, err
+	case err != nil:
+		return "", err
 	case p == nil:
-		return "", h.explainNoReceiver(e.Destination)
-	case p.Run == "":
-		return "", errs.Errorf(codes.FailedPrecondition,
-			"the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
-			WithHint("restart it without --no-capture")
+		dial := func(ctx context.Context) (net.Conn, error) { return h.DialOwn(ctx, e.Destination) }
+		d, err := h.replayFromHere(ctx, req, capture.Origin{Network: podNetwork, Address: name, Dial: dial})
+		return d.ID, err
 	}
 	return replayMethod.Call(ctx, h.stateDir, p.name, req)
+}
+
+// NameReceiver says where [History.Replay] sends d, or why it cannot.
+func (h *History) NameReceiver(d Detail) (string, error) {
+	_, name, err := h.chooseReceiver(d.ID, d.exchange)
+	return name, err
+}
+
+// chooseReceiver returns the process that replays e and the name of the destination. The process is nil for
+// a workload of OwnCluster.
+func (h *History) chooseReceiver(id string, e *capture.Exchange) (_ *Process, name string, _ error) {
+	switch p, o := h.findReceiver(id, e); {
+	case p == nil && len(h.Errors) == 0 && h.DialOwn != nil && e.Cluster == h.OwnCluster:
+		return nil, fmt.Sprint(e.Workload, ":", e.Port), nil
+	case p == nil:
+		return nil, "", h.explainNoReceiver(e.Destination)
+	case p.Run == "":
+		return nil, "", errs.Errorf(codes.FailedPrecondition,
+			"the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
+			WithHint("restart it without --no-capture")
+	case o.Port != 0:
+		return p, o.Address, nil
+	case p.SharesLocalhost:
+		return nil, "", refuseSharedLocalhost(e.Destination)
+	default:
+		return p, fmt.Sprintf("port %d in the session of %s", e.Port, e.Workload), nil
+	}
 }
 
 // IsOwn reports whether r is for a workload of OwnCluster.

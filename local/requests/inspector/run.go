@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -124,6 +126,9 @@ func (h *History) replayFromHere(ctx context.Context, req replayRequest, to capt
 	}
 	to.Destination, to.ReplayOf = e.Destination, req.ID
 	e.Origin = to
+	if h.Detach != nil {
+		return h.replayDetached(ctx, e)
+	}
 	run, err := NewRun(h.stateDir, &capture.Store{Cluster: e.Cluster})
 	if err != nil {
 		return Detail{}, err
@@ -140,10 +145,53 @@ func (h *History) replayFromHere(ctx context.Context, req replayRequest, to capt
 	return Detail{}, err
 }
 
+// replayDetached sends e for [History.Detach]. Meanwhile, it is a process that a History can ask for the response so far.
+func (h *History) replayDetached(ctx context.Context, e *capture.Exchange) (Detail, error) {
+	mux := http.NewServeMux()
+	s, stopSaving := register(mux, Config{
+		StateDir: h.stateDir, Store: &capture.Store{Cluster: e.Cluster},
+		Origins: func() []capture.Origin { return nil },
+		Warn:    func(error) {}, // each History gets the error of its own attempt to save
+	})
+	stopSaving = sync.OnceFunc(stopSaving)
+	stopServing, err := localapi.Serve(h.stateDir, mux)
+	if err != nil {
+		stopSaving()
+		return Detail{}, err
+	}
+	stop := func() { stopSaving(); stopServing() }
+	number, err := s.startReplay(ctx, e)
+	if err != nil {
+		stop()
+		return Detail{}, err
+	}
+	h.Detach(func(ctx context.Context) {
+		defer stop()
+		defer context.AfterFunc(ctx, stopSaving)()
+		_ = s.replays.Wait() // they return no errors
+	})
+	return (&Run{saver: s.saver}).get(number)
+}
+
+// podNetwork is the Network of a replay to a session or a workload, whose Address means nothing on this machine.
+const podNetwork = "pod"
+
+// SentTo returns the address of a replay that the user has sent to one, as for [History.ReplayTo], or else "".
+func (d Detail) SentTo() string {
+	switch e := d.exchange; {
+	case e.ReplayOf == "" || e.Intercept != "" || e.Network == podNetwork:
+		return ""
+	case e.Network == "unix":
+		return "unix:" + e.Address
+	default:
+		return e.Address
+	}
+}
+
 // podPortOrigin leads to the port of d on the localhost of a session, which dial reaches.
 func podPortOrigin(d capture.Destination, dial dialFunc) capture.Origin {
 	address := fmt.Sprint("localhost:", d.Port)
-	return capture.Origin{Destination: d, Network: "tcp", Address: address, Dial: func(ctx context.Context) (net.Conn, error) {
+	return capture.Origin{Destination: d, Network: podNetwork, Address: address, Dial: func(ctx context.Context) (net.Conn, error) {
 		conn, err := dial(ctx, "tcp", address)
 		if errors.Is(err, sockutil.ErrConnRefused) {
 			return nil, errs.Errorf(codes.FailedPrecondition, "nothing is listening on %s", address).

@@ -126,6 +126,11 @@ type server struct {
 // Register starts saving requests, and serves the methods that a [History] calls. stop
 // cancels the replays and saves the remaining requests.
 func Register(mux *http.ServeMux, cfg Config) (stop func()) {
+	_, stop = register(mux, cfg)
+	return stop
+}
+
+func register(mux *http.ServeMux, cfg Config) (_ *server, stop func()) {
 	s := &server{cfg: cfg, saver: &saver{store: cfg.Store, archive: archiveIn(cfg.StateDir), warn: cfg.Warn, files: map[uint64]bool{}}}
 	saveCtx, stopSaving := context.WithCancel(context.Background())
 	var saving sync.WaitGroup
@@ -150,7 +155,7 @@ func Register(mux *http.ServeMux, cfg Config) (stop func()) {
 		s.saver.clear()
 		return struct{}{}, nil
 	})
-	return func() {
+	return s, func() {
 		cancel()
 		s.resetReplays(ctx)
 		stopSaving()

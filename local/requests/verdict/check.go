@@ -288,7 +288,7 @@ func (t *trial) judgeStatus() (result Result, canCompare bool) {
 		// The status is as expected, and nothing else was asked for.
 	case was.Status == 0 && !HasFailed(now):
 		result.NotChecked = "no response was recorded"
-	case formatStatus(was) != formatStatus(now):
+	case FormatStatus(was) != FormatStatus(now):
 		// The body of another status is bound to differ.
 		result.Differences = []Difference{{Field: "status", Was: explainOutcome(was), Now: explainOutcome(now)}}
 	case tooLarge && (was.Response.Partial || len(now.Response.Content) < len(was.Response.Content)):

@@ -19,7 +19,8 @@ import (
 // HasFailed reports whether d has ended early, with an error status, or with GraphQL's errors.
 func HasFailed(d inspector.Detail) bool { return d.Failed() || HasGraphQLErrors(d) }
 
-func formatStatus(d inspector.Detail) string {
+// FormatStatus returns the status of d: a number, a gRPC code, "200 with errors" for GraphQL, or "no response".
+func FormatStatus(d inspector.Detail) string {
 	if d.Status == 0 {
 		return "no response"
 	}
@@ -48,7 +49,7 @@ func findRedirect(d inspector.Detail) string {
 
 // formatOutcome returns the status of d, and where a redirect leads.
 func formatOutcome(d inspector.Detail) string {
-	return strings.TrimSuffix(formatStatus(d)+" to "+findRedirect(d), " to ")
+	return strings.TrimSuffix(FormatStatus(d)+" to "+findRedirect(d), " to ")
 }
 
 // explainOutcome is like formatOutcome, and adds the message of a GraphQL error.
@@ -67,7 +68,7 @@ var (
 // hasLostLogin reports whether now denies the request or leads to a form for a password, and recorded did not.
 func hasLostLogin(recorded, now inspector.Detail) bool {
 	asksForLogin := func(d inspector.Detail) bool {
-		return slices.Contains([]string{"401", "403", "Unauthenticated"}, formatStatus(d)) ||
+		return slices.Contains([]string{"401", "403", "Unauthenticated"}, FormatStatus(d)) ||
 			loginRoute.MatchString(findRedirect(d)) || passwordInput.MatchString(d.Response.Content)
 	}
 	return asksForLogin(now) && !asksForLogin(recorded)
@@ -109,7 +110,7 @@ func (rules Rules) explainStale(recorded, now inspector.Detail) string {
 		return "a form for a password, so the login has probably expired"
 	case lostLogin:
 		return fmt.Sprintf("%s instead of %s, so the login has probably expired", formatOutcome(now), was)
-	case !strings.HasPrefix(was, formatStatus(now)):
+	case !strings.HasPrefix(was, FormatStatus(now)):
 		return fmt.Sprintf("%s instead of %s", formatOutcome(now), was)
 	case hasLostPrivacy(recorded, now):
 		return "the page for anonymous visitors, so the login has probably expired"

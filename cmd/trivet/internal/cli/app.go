@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+	"google.golang.org/grpc/metadata"
 
 	"trivet/client"
 	"trivet/internal/auth/pki"
@@ -213,9 +214,20 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 		<-noted
 	}
 	if err == nil && !pool.IsServing() {
-		a.Warn("no server is ready, so changes will fail and answers may be out of date; run 'trivet doctor' for details")
+		a.Warn(OutageWarning)
 	}
 	return pool, err
+}
+
+// OutageWarning says what it means that a pool is not serving.
+const OutageWarning = "no server is ready, so changes will fail and answers may be out of date; run 'trivet doctor' for details"
+
+// AllowStale returns a context whose reads get the last known state if no server is ready.
+func AllowStale(ctx context.Context, pool *client.Pool) context.Context {
+	if pool.IsServing() {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, client.ConsistencyKey, string(client.Stale))
 }
 
 // StateDir returns the directory that holds the context file and other CLI state.

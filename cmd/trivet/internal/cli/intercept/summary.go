@@ -39,10 +39,16 @@ var otherProtocols = map[int]string{
 
 // GuessOtherProtocol returns the protocol that port probably carries instead of plain HTTP, or "".
 func GuessOtherProtocol(port client.InterceptPort) string {
-	if kind, _, _ := strings.Cut(port.Name, "-"); kind == "http" || kind == "http2" || kind == "grpc" {
+	if HasHTTPName(port) {
 		return ""
 	}
 	return otherProtocols[port.Number]
+}
+
+// HasHTTPName reports whether the name of port says that it carries plain HTTP.
+func HasHTTPName(port client.InterceptPort) bool {
+	kind, _, _ := strings.Cut(port.Name, "-")
+	return kind == "http" || kind == "http2" || kind == "grpc"
 }
 
 // checkProtocol returns an error if the conditions of spec can probably match nothing on port.

@@ -186,7 +186,8 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 				warnAboutProtocols(a, status.Ports)
 			}
 		},
-		Warn: network.Throttle(func(err error) { intercept.PrintWarning(a, err) }),
+		Warn:    network.Throttle(func(err error) { intercept.PrintWarning(a, err) }),
+		Recover: func() { a.Printer().Notef("The catch has resumed.") },
 		Match: func(d inspector.Detail) error {
 			count++
 			if err := o.save.add(d); err != nil {

@@ -83,6 +83,9 @@ func (i interceptView) state() string {
 	return cmp.Or(plainStates[i.Disposition], strings.ToLower(strings.ReplaceAll(i.Disposition, "_", " ")))
 }
 
+// DescribeIntercept returns the state of an intercept, such as "active" or "no pods".
+func DescribeIntercept(i *operatorv1.Intercept) string { return viewIntercept(i).state() }
+
 // scope names the pods that the intercept covers.
 func (i interceptView) scope() string {
 	if i.OnlyPod != "" {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
@@ -132,9 +131,7 @@ func noteProblem(ctx context.Context, a *cli.App, pool *client.Pool) {
 
 func runList(ctx context.Context, a *cli.App, pool *client.Pool, ref string, all bool) error {
 	c, _ := a.Context() // the pool comes from it
-	if !pool.IsServing() {
-		ctx = metadata.AppendToOutgoingContext(ctx, client.ConsistencyKey, string(client.Stale))
-	}
+	ctx = cli.AllowStale(ctx, pool)
 	namespace := c.Namespace
 	if all {
 		namespace = ""

@@ -6,6 +6,10 @@
 // focus, selection, scroll positions, edited fields and open details elements. Elements
 // that can move, such as table rows, need a stable id.
 //
+// A page decides nothing that the CLI also decides, but calls the same function. It passes each
+// reason why its facts may be stale to [Request.NoteStale], and names what it has chosen or
+// computed with [Request.Pin], so that the user acts on what was on the screen.
+//
 // # Templates
 //
 // Dot is the [Request], whose Data field holds the result of [Page.Load]. The shared

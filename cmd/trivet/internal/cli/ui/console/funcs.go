@@ -21,6 +21,7 @@ func (s *Server) funcs() template.FuncMap {
 		"url":        s.link,
 		"dict":       makeDict,
 		"join":       strings.Join,
+		"clean":      render.Clean,
 		"lower":      strings.ToLower,
 		"problem":    describeError,
 		"age":        formatAge,

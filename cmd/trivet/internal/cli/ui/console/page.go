@@ -116,6 +116,9 @@ type Request struct {
 	Data any
 
 	server *Server
+	// stale has the arguments of NoteStale, and taken the parameters that TakeParam has removed.
+	stale []string
+	taken []any
 }
 
 // PoolWith returns a pool with the first of roles that the user has, because a certificate has
@@ -165,6 +168,15 @@ func (r *Request) Command(args ...string) string {
 // IsOutage reports whether no server is ready, so that a page shows at most the last known state.
 func (r *Request) IsOutage() bool { return r.Pool != nil && !r.Pool.IsServing() }
 
+// NoteStale adds reasons to the notice which says that the page's facts may not be current.
+func (r *Request) NoteStale(reasons ...string) {
+	for _, reason := range reasons {
+		if !slices.Contains(r.stale, reason) {
+			r.stale = append(r.stale, reason)
+		}
+	}
+}
+
 // Can reports whether the user has one of roles, or roles is empty.
 func (r *Request) Can(roles ...client.Role) bool {
 	return len(roles) == 0 || slices.Contains(roles, client.Role(r.Identity.Role))
@@ -186,6 +198,25 @@ func (r *Request) IsRefresh() bool { return r.Header.Get("Trivet-Refresh") != ""
 
 // Param returns a query parameter, or "" if it is absent.
 func (r *Request) Param(name string) string { return r.URL.Query().Get(name) }
+
+// Pin sets a query parameter in the page's address, so that a refresh, a reload and the
+// browser's history show the same thing again.
+func (r *Request) Pin(name, value string) {
+	u := *r.URL
+	_, u.RawQuery, _ = strings.Cut(r.With(name, value), "?")
+	r.URL = &u
+}
+
+// TakeParam returns a query parameter that lasts only while the page stays open. Refreshes
+// have it, but links and the browser's history do not.
+func (r *Request) TakeParam(name string) string {
+	value := r.Param(name)
+	r.taken = append(r.taken, name, value)
+	if value != "" {
+		r.Pin(name, "")
+	}
+	return value
+}
 
 // Link returns the URL of the page with the given path segments, which it escapes.
 // Templates call it as "url".

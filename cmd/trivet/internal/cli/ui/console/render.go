@@ -11,12 +11,16 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/output/render"
 )
@@ -60,6 +64,24 @@ type layoutView struct {
 	Err             error
 }
 
+// maxStaleReasons keeps the notice small when a dead node affects a hundred workloads.
+const maxStaleReasons = 3
+
+// Stale returns the reasons why the page's facts may not be current.
+func (v layoutView) Stale() []string {
+	reasons := v.stale
+	if v.IsOutage() {
+		reasons = append([]string{cli.OutageWarning}, reasons...)
+	}
+	if more := len(reasons) - maxStaleReasons; more > 0 {
+		return append(reasons[:maxStaleReasons:maxStaleReasons], fmt.Sprintf("and %d more", more))
+	}
+	return reasons
+}
+
+// RefreshURL returns the URL from which the browser updates the page.
+func (v layoutView) RefreshURL() string { return v.With(v.taken...) }
+
 type navItem struct {
 	Title, URL, Key string
 	Current         bool
@@ -86,13 +108,16 @@ func callHandler[T any](r *Request, roles []client.Role, timeout time.Duration, 
 func (s *Server) servePage(templates *template.Template, page Page) http.HandlerFunc {
 	return func(w http.ResponseWriter, req *http.Request) {
 		r := s.newRequest(req)
+		if r.IsOutage() {
+			r.Request = req.WithContext(cli.AllowStale(req.Context(), r.Pool))
+		}
 		r.Title, r.Refresh = page.Title, cmp.Or(page.Refresh, time.Second)
 		view := layoutView{Request: r, ContextName: s.cfg.Context, Nav: s.buildNavigation(r), Styles: s.styles, Scripts: s.scripts}
 		r.Data, view.Err = callHandler(r, page.Roles, page.Timeout, page.Load)
 		if view.Err == nil {
 			var content strings.Builder
 			view.Err = templates.ExecuteTemplate(&content, page.Template, r)
-			view.Content = template.HTML(content.String())
+			view.Content = template.HTML(showBidiControls(content.String()))
 		}
 		status := http.StatusOK
 		if view.Err != nil {
@@ -103,6 +128,22 @@ func (s *Server) servePage(templates *template.Template, page Page) http.Handler
 		}
 		s.writeHTML(w, req, status, "layout.html", view)
 	}
+}
+
+// tagOrBidiControl matches the parts of a page that hold the values of forms, and the bidirectional controls between them.
+var tagOrBidiControl = regexp.MustCompile(`(?s)<textarea.*?</textarea>|<[^>]*>|[\x{61c}\x{200e}\x{200f}\x{202a}-\x{202e}\x{2066}-\x{2069}]`)
+
+// showBidiControls escapes the invisible characters with which a caller could reorder the text of a page.
+func showBidiControls(page string) string {
+	if !strings.ContainsFunc(page, func(r rune) bool { return r >= utf8.RuneSelf && unicode.Is(unicode.Bidi_Control, r) }) {
+		return page
+	}
+	return tagOrBidiControl.ReplaceAllStringFunc(page, func(match string) string {
+		if match[0] == '<' {
+			return match
+		}
+		return string(render.AppendText(nil, []byte(match)))
+	})
 }
 
 func (s *Server) serveAction(action Action) http.HandlerFunc {

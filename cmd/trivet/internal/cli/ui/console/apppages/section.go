@@ -43,7 +43,7 @@ func New(namespace string) console.Section {
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
-			"clean": render.Clean, "measure": measure, "suggest": suggest,
+			"measure": measure, "suggest": suggest,
 			"periods": func() []string { return periods },
 		},
 		Pages: []console.Page{
@@ -77,9 +77,7 @@ type section struct {
 // A reading is a report, or the reason why there is none.
 type reading struct {
 	*requeststats.Report
-	Warnings []string
-	// Late says why the report does not reach the present.
-	Late       []string
+	Warnings   []string
 	Undeployed bool
 	// Err says why the requests cannot be read. Without any reason, they are still being read.
 	Err error
@@ -105,31 +103,32 @@ func (s *section) read(r *console.Request, q requeststats.Query) (reading, error
 	last := s.views.update(ctx, q, func(onSlow func(string)) source {
 		reader := modview.NewReader(pool, nil, "trivet ui: requests")
 		reader.OnSlow = onSlow
-		return requeststats.NewView(reader, q)
+		return newGapView(reader, q)
 	})
-	var late []string
 	if last.slowNode != "" {
-		late = append(late, modview.DescribeWait(last.slowNode))
+		r.NoteStale(modview.DescribeWait(last.slowNode))
 	}
 	switch {
 	case last.err != nil:
-		return reading{Late: late, Err: last.err, Undeployed: errs.Reason(last.err) == modview.ReasonModuleNotFound}, nil
+		return reading{Err: last.err, Undeployed: errs.Reason(last.err) == modview.ReasonModuleNotFound}, nil
 	case last.report == nil:
 		r.Refresh = patience
-		return reading{Late: late}, nil
+		return reading{}, nil
 	case len(last.report.Workloads) == 0 && wasUndeployed(r):
 		return reading{Undeployed: true}, nil
 	}
 	if last.slowNode != "" || time.Since(last.time) > maxAge {
-		late = append(late, "The rates are from "+last.time.Format(time.TimeOnly)+"; newer ones are being read.")
+		r.NoteStale("The rates are from " + last.time.Format(time.TimeOnly) + "; newer ones are being read.")
 	}
-	v := reading{Report: last.report, Late: late}
+	v := reading{Report: last.report}
+	var late []string
 	collect := func(texts *[]string, isLate bool) {
 		modview.ReportWarnings(func(format string, args ...any) {
 			*texts = append(*texts, strings.TrimPrefix(fmt.Sprintf(format, args...), "Warning: "))
 		}, slicesx.Filter(last.report.Warnings, func(w rows.Warning) bool { return (w.Kind == rows.WarningLate) == isLate }))
 	}
-	collect(&v.Late, true)
+	collect(&late, true)
+	r.NoteStale(late...)
 	collect(&v.Warnings, false)
 	return v, nil
 }

@@ -1,21 +1,21 @@
 package apppages
 
 import (
-	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/client"
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
+	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/internal/errs"
 	"trivet/internal/output/render"
 	"trivet/internal/slicesx"
-	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/local/requests/catch"
 )
 
 const (
@@ -75,11 +75,10 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	return v, nil
 }
 
-// httpPort matches the customary names and numbers of ports for HTTP and gRPC without TLS.
-var httpPort = regexp.MustCompile(`^(http2?|h2c|grpc|web)(-.*)?$|^(80|3000|8000|8080)$`)
-
-func isHTTPPort(p *operatorv1.Port) bool {
-	return httpPort.MatchString(p.GetName()) || httpPort.MatchString(fmt.Sprint(p.GetPort()))
+// listHTTPPorts returns the ports that "trivet catch" takes without a warning.
+func (v *trafficView) listHTTPPorts() []client.InterceptPort {
+	mayServeHTTP := func(p client.InterceptPort) bool { return intercept.GuessOtherProtocol(p) == "" }
+	return slicesx.Filter(catch.ListPorts(v.Workload.Workload), mayServeHTTP)
 }
 
 // ServesHTTP reports whether a catch or an intercept can tell the workload's requests apart. It
@@ -89,7 +88,7 @@ func (v *trafficView) ServesHTTP() bool {
 	case v.Workload == nil:
 		return false
 	case v.Total.Served.Requests == 0:
-		return slices.ContainsFunc(v.listTCPPorts(), isHTTPPort)
+		return len(v.listHTTPPorts()) > 0
 	}
 	return slices.ContainsFunc(v.Routes, func(r requeststats.Route) bool { return r.Served() && r.Catchable() })
 }
@@ -97,33 +96,27 @@ func (v *trafficView) ServesHTTP() bool {
 // Suggest returns a command that intercepts the user's own requests, or else connects to the first
 // port. It returns "" if the workload serves nothing.
 func (v *trafficView) Suggest(r *console.Request) string {
-	w, ports := v.Workload, v.listTCPPorts()
+	w, ports := v.Workload, catch.ListPorts(v.Workload.Workload)
 	switch {
 	case v.ServesHTTP():
-		port := "8080"
-		if len(ports) > 0 {
-			p := ports[max(slices.IndexFunc(ports, isHTTPPort), 0)]
-			port += ":" + cmp.Or(p.GetName(), fmt.Sprint(p.GetPort()))
+		port := "8080" // the command finds the workload's port, or lists the choices
+		if i := slices.IndexFunc(ports, intercept.HasHTTPName); i >= 0 {
+			port += ":" + ports[i].Name
 		}
 		return r.Command("intercept", w.Ref, "-n", w.GetNamespace(), "-p", port)
 	case len(ports) > 0:
 		// The same port on the laptop may need root, or be taken by a local database.
-		return r.Command("connect", w.Ref, fmt.Sprint("8080:", ports[0].GetPort()), "-n", w.GetNamespace())
+		return r.Command("connect", w.Ref, fmt.Sprint("8080:", ports[0].Number), "-n", w.GetNamespace())
 	}
 	return ""
 }
 
-func (v *trafficView) listTCPPorts() []*operatorv1.Port {
-	return slicesx.Filter(v.Workload.GetPorts(), func(p *operatorv1.Port) bool { return p.GetProtocol() == "TCP" })
-}
-
-// CatchPorts returns the workload's TCP ports, if there is a choice.
-func (v *trafficView) CatchPorts() []*operatorv1.Port {
-	ports := v.listTCPPorts()
-	if len(ports) < 2 {
-		return nil
+// CatchPorts returns the workload's ports, if there is a choice.
+func (v *trafficView) CatchPorts() []client.InterceptPort {
+	if ports := catch.ListPorts(v.Workload.Workload); len(ports) > 1 {
+		return ports
 	}
-	return ports
+	return nil
 }
 
 // takeUrgent sorts items and returns the first.

@@ -102,6 +102,7 @@ func (s *section) loadWorkloads(r *console.Request) (any, error) {
 	var selected []requeststats.Workload
 	isSelected := make(map[requeststats.Endpoint]bool)
 	for _, w := range matching {
+		w.Entry.NoteStale(r)
 		// Workloads of different kinds share the requests of their name.
 		if w.hasTraffic() && !isSelected[w.Endpoint] {
 			selected, isSelected[w.Endpoint] = append(selected, w.Workload), true

@@ -6,11 +6,13 @@ import (
 	"slices"
 	"strings"
 
+	"trivet/cmd/trivet/internal/cli/status"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/internal/auth/pki"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -44,10 +46,25 @@ func (s scope) loadIntercepts(r *console.Request) (any, error) {
 		resp, err := newAPI(r).ListIntercepts(r.Context(), &operatorv1.ListInterceptsRequest{Namespace: string(s), Page: p, Traffic: true})
 		return resp.GetIntercepts(), resp.GetNextPageToken(), resp.GetRevision(), err
 	})
+	if err != nil {
+		return nil, err
+	}
+	var workloads []*console.Workload
+	if len(intercepts) > 0 {
+		workloads, err = console.ListWorkloads(r, string(s))
+	}
+	for _, w := range slicesx.Filter(workloads, func(w *console.Workload) bool { return w.IsCutOff("") }) {
+		isOfWorkload := func(i *operatorv1.Intercept) bool {
+			return i.GetNamespace() == w.GetNamespace() && w.HasName(i.GetWorkload())
+		}
+		if slices.ContainsFunc(intercepts, isOfWorkload) {
+			w.NoteStale(r)
+		}
+	}
 	sortIntercepts(intercepts)
 	return interceptsView{s, console.Paginate(r, intercepts, func(i *operatorv1.Intercept) string {
 		return render.JoinFields(i.GetName(), i.GetNamespace(), i.GetWorkload(), i.GetClient(),
-			describeOwner(i), describeFilter(i), describeIntercept(i).Text)
+			describeOwner(i), describeFilter(i), describeIntercept(r, i).Text)
 	})}, err
 }
 
@@ -70,19 +87,14 @@ func deleteIntercept(r *console.Request) (console.Result, error) {
 	return console.Result{Message: "Deleted the intercept"}, err
 }
 
-func describeIntercept(i *operatorv1.Intercept) badge {
-	switch state := i.GetDisposition(); {
-	case i.GetOwnerState() == "AWAY":
-		return badge{"owner away", "warn"}
-	case i.GetOwnerState() == "REARMING":
-		return badge{"reconnecting", "warn"}
-	case state == "ACTIVE":
-		return badge{"active", "ok"}
-	case state == "WAITING":
-		return badge{"waiting", "info"}
-	default:
-		return badge{strings.ToLower(strings.ReplaceAll(state, "_", " ")), "bad"}
+var interceptTones = map[string]string{"active": "ok", "starting": "info", "partial": "warn", "disconnected": "warn"}
+
+func describeIntercept(r *console.Request, i *operatorv1.Intercept) badge {
+	if r.IsOutage() { // nothing records that it has ended
+		return badge{"not known", "warn"}
 	}
+	state := status.DescribeIntercept(i)
+	return badge{state, cmp.Or(interceptTones[state], "bad")}
 }
 
 // describeOwner prefers the certificate's name, because a client chooses its own.

@@ -74,6 +74,9 @@ func loadNode(r *console.Request) (any, error) {
 		return nil, console.NotFoundf("node %q is not registered, or you may not see it", name)
 	}
 	v := nodeView{Node: nodes[i], Grace: nodeview.DefaultGrace}
+	if !v.Node.GetConnected() {
+		r.NoteStale("no server is known to be connected to this node, so the details are from its last report")
+	}
 	if !r.Can(readers...) {
 		return v, nil
 	}

@@ -31,7 +31,8 @@ var tones = map[string]string{
 
 // New returns the module pages.
 func New() console.Section {
-	profiles, hints, watches := new(profileCache), new(hintCache), new(watcher)
+	profiles, hints, watches := new(profilePage), new(hintCache), newWatcher()
+	sql := &sqlPage{hints: hints}
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
@@ -42,7 +43,7 @@ func New() console.Section {
 		Pages: []console.Page{
 			{
 				Path: "/sql", Title: "SQL", Template: "sql.html", Nav: console.Nav{Key: "s", For: (*console.Request).CanObserve},
-				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(hints.loadSQL),
+				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(sql.load),
 			},
 			{
 				Path: "/modules", Title: "Modules", Template: "modules.html", Nav: console.Nav{Key: "m"},
@@ -51,16 +52,20 @@ func New() console.Section {
 			{Path: "/modules/{name}", Title: "Module", Template: "rollout.html", Roles: listRoles, Load: loadRollout},
 			{
 				Path: "/workloads/{namespace}/{name}/profile", Title: "Profile", Template: "workload-profile.html",
-				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(profiles.loadWorkloadProfile),
+				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(profiles.load),
 			},
-			{Path: "/workloads/{namespace}/{name}/watch", Title: "Watch", Template: "workload-watch.html", Load: withRowAccess(watches.load)},
+			{
+				Path: "/workloads/{namespace}/{name}/watch", Title: "Watch", Template: "workload-watch.html",
+				Load: withRowAccess(watches.load),
+			},
 		},
 		Actions: []console.Action{
 			{Path: "/modules/{name}/{action}", Roles: changeRoles, Do: changeModule},
+			{Path: "/watches/{id}/stop", Do: watches.stop},
 			{Path: "/builtins/{name}/deploy", Roles: changeRoles, Timeout: time.Minute, Do: deployBuiltin},
 		},
 		Downloads: []console.Download{
-			{Path: "/sql/result", Timeout: modview.ScanTimeout, Load: withRowAccess(downloadResult)},
+			{Path: "/sql/result", Load: withRowAccess(sql.download)},
 			{Path: "/profiles/{id}/files/{format}", Load: profiles.download},
 		},
 		Frames: map[string]http.Handler{"/profiles/{id}/{view}": profiles},

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 
@@ -20,26 +19,38 @@ import (
 
 const (
 	maxResultRows = 500
-	// maxResultBytes is lower than the CLI's limit, because a download is held in memory.
+	// maxResultBytes is lower than the CLI's limit, because the latest results stay in memory.
 	maxResultBytes = 32 << 20
 )
 
 // An sqlView is the data of sql.html: a result, or the tables if there is no query.
 type sqlView struct {
 	Outcome
-	// Late names the node for which a refresh will wait.
-	Late     []string
-	Tables   map[string][]column
-	Result   *table
-	Download string // a URL
-	Total    int
-	Scanned  int64
-	Elapsed  time.Duration
+	// IsWaiting is set if a refresh will wait for a slow node.
+	IsWaiting bool
+	Tables    map[string][]column
+	Result    *table
+	Total     int
+	Scanned   int64
+	Elapsed   time.Duration
+	At        time.Time
+
+	blocks []rows.Block
 }
 
-func (c *hintCache) loadSQL(r *console.Request) (any, error) {
+type sqlPage struct {
+	hints   *hintCache
+	results resultCache[*sqlView]
+}
+
+func (p *sqlPage) load(r *console.Request) (any, error) {
+	if wantsSaved(r) {
+		saved, err := p.results.get(r.Param(resultParam))
+		return cmp.Or(saved, &sqlView{Outcome: Outcome{Err: err}}), nil
+	}
+	r.Pin(resultParam, "")
 	v := new(sqlView)
-	c.updateNames(r)
+	p.hints.updateNames(r)
 	ctx, cancel := context.WithCancelCause(r.Context())
 	defer cancel(nil)
 	reader := newReader(r, cmp.Or(r.Param("sql"), "list tables"))
@@ -54,7 +65,11 @@ func (c *hintCache) loadSQL(r *console.Request) (any, error) {
 	}
 	if slow, ok := errors.AsType[slowNodeError](context.Cause(ctx)); ok {
 		r.Refresh = time.Millisecond
-		return &sqlView{Late: []string{slow.Error()}}, nil
+		r.NoteStale(slow.Error())
+		return &sqlView{IsWaiting: true}, nil
+	}
+	if v.Result != nil {
+		p.results.add(r, v)
 	}
 	return v, nil
 }
@@ -81,31 +96,21 @@ func (v *sqlView) listTables(ctx context.Context, reader *rows.Reader) error {
 	return nil
 }
 
-// runQuery runs the query of the form. With partial, an unreachable node causes only a warning.
-func runQuery(ctx context.Context, r *console.Request, reader *rows.Reader, partial bool) (*query.Result, error) {
+func (v *sqlView) loadResult(ctx context.Context, r *console.Request, reader *rows.Reader) error {
 	scope, err := parseScope(r)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	scope.Partial = partial
+	scope.Partial = true // the page warns of an unreachable node
+	v.At = time.Now()
 	req := query.Request{SQL: r.Param("sql"), Scope: scope, Limits: query.Limits{ResultBytes: maxResultBytes}}
-	return query.Run(ctx, reader, req)
-}
-
-func (v *sqlView) loadResult(ctx context.Context, r *console.Request, reader *rows.Reader) error {
-	start := time.Now()
-	result, err := runQuery(ctx, r, reader, true)
+	result, err := query.Run(ctx, reader, req)
 	if err != nil {
 		return err
 	}
 	modview.ReportWarnings(v.warnf, result.Warnings)
-	params := r.URL.Query()
-	if slices.ContainsFunc(result.Warnings, func(w rows.Warning) bool { return w.Kind == rows.WarningNode }) {
-		params.Set("partial", "true")
-	}
-	v.Download = r.Link("sql", "result") + "?" + params.Encode()
 	t := &table{Columns: render.Map(result.Columns, newColumn)}
-	v.Result, v.Scanned, v.Elapsed = t, result.Scanned, time.Since(start)
+	v.Result, v.Scanned, v.Elapsed, v.blocks = t, result.Scanned, time.Since(v.At), result.Blocks
 	for _, b := range result.Blocks {
 		v.Total += b.Len
 		for values := range b.Rows() {
@@ -122,21 +127,20 @@ func (v *sqlView) loadResult(ctx context.Context, r *console.Request, reader *ro
 	return nil
 }
 
-// downloadResult runs the query again. A file cannot show warnings, so every node must
-// respond, unless the link comes from a page that has already warned of missing nodes.
-func downloadResult(r *console.Request) (console.File, error) {
-	result, err := runQuery(r.Context(), r, newReader(r, r.Param("sql")), r.Param("partial") != "")
+// download returns all rows of the result that a page has shown.
+func (p *sqlPage) download(r *console.Request) (console.File, error) {
+	v, err := p.results.get(r.Param(resultParam))
 	if err != nil {
 		return console.File{}, err
 	}
 	var out bytes.Buffer
-	p, err := rowprint.New(&render.Printer{Out: &out, Format: render.JSONL}, rowprint.Options{})
+	printer, err := rowprint.New(&render.Printer{Out: &out, Format: render.JSONL}, rowprint.Options{})
 	if err != nil {
 		return console.File{}, err
 	}
-	for _, b := range result.Blocks {
-		_ = p.Write("", b) // Close reports the error
+	for _, b := range v.blocks {
+		_ = printer.Write("", b) // Close reports the error
 	}
-	err = p.Close()
+	err = printer.Close()
 	return console.File{Name: "result.jsonl", Content: out.Bytes()}, err
 }

@@ -24,7 +24,12 @@ const (
 type table struct {
 	Columns []column
 	Rows    [][]cell
+	// Newest numbers the first row of a table that grows at its top, and is otherwise 0.
+	Newest int
 }
+
+// RowID returns an id that stays with a row as it moves down.
+func (t table) RowID(index int) string { return fmt.Sprint("row-", t.Newest-index) }
 
 type column struct {
 	Name, Unit string

@@ -2,7 +2,6 @@ package modulepages
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -13,32 +12,36 @@ import (
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/output/render"
+	"trivet/internal/slicesx"
 	"trivet/rowset"
 )
 
 const (
-	// maxWatches limits the watches of one console. A new one ends the oldest.
-	maxWatches = 4
 	// A watch keeps its newest maxWatchRows rows and maxWatchNotes notes.
 	maxWatchRows, maxWatchNotes = 200, 10
 	// watchLease is how long a watch lasts after the latest refresh of its page, which the user may have closed.
-	watchLease = 10 * time.Second
+	// It leaves time to cause something in another tab.
+	watchLease = 2 * time.Minute
 )
 
-var errUnseen = errors.New("nobody looks at the page")
-
-// A watcher runs the watches that pages show.
+// A watcher runs the watches that pages show. A new one ends the oldest of [maxResults].
 type watcher struct {
-	wg sync.WaitGroup
+	wg      sync.WaitGroup
+	ctx     context.Context
+	cancel  context.CancelFunc
+	watches resultCache[*liveWatch]
 
-	mu      sync.Mutex
-	watches []*liveWatch // oldest first
+	mu sync.Mutex
+}
+
+func newWatcher() *watcher {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &watcher{ctx: ctx, cancel: cancel}
 }
 
 // A liveWatch is one "module watch". Its watcher's mutex guards it.
 type liveWatch struct {
-	url    string
-	cancel context.CancelCauseFunc
+	cancel context.CancelFunc
 	lease  *time.Timer
 	watchState
 }
@@ -46,10 +49,11 @@ type liveWatch struct {
 // A watchState is what the page shows of a watch.
 type watchState struct {
 	Outcome
-	Rows      table // newest first
-	Total     int
-	Since     time.Time
-	IsRunning bool
+	Rows  table // newest first
+	Total int
+	// Until is zero unless the watch has ended.
+	Since, Until time.Time
+	IsRunning    bool
 }
 
 // A watchView is the data of workload-watch.html.
@@ -66,18 +70,33 @@ func (w *watcher) load(r *console.Request) (any, error) {
 		r.Refresh = console.NoRefresh
 		return v, err
 	}
-	req, err := parseWatch(r)
-	if err != nil {
-		v.Err, r.Refresh = err, console.NoRefresh
+	// A watch that has ended keeps its rows. Only the form starts another.
+	if r.Param(resultParam) == "" {
+		v.Err = w.start(r)
+	}
+	var live *liveWatch
+	if v.Err == nil {
+		live, v.Err = w.watches.get(r.Param(resultParam))
+	}
+	if v.Err != nil {
+		r.Refresh = console.NoRefresh
 		return v, nil
 	}
+	_, _ = console.FindWorkload(r) // only for its notice; the watch has its own error for a missing workload
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	live := w.findLocked(r, req)
 	live.lease.Reset(watchLease)
 	v.watchState = live.watchState
 	v.Warnings = slices.Clone(v.Warnings)
 	return v, nil
+}
+
+func (w *watcher) stop(r *console.Request) (console.Result, error) {
+	live, err := w.watches.get(r.PathValue("id"))
+	if err == nil {
+		live.cancel()
+	}
+	return console.Result{}, err
 }
 
 func parseWatch(r *console.Request) (req rows.WatchRequest, err error) {
@@ -91,26 +110,18 @@ func parseWatch(r *console.Request) (req rows.WatchRequest, err error) {
 	return req, err
 }
 
-// findLocked returns the watch of a page. It starts one unless that has run, and has failed or still runs.
-func (w *watcher) findLocked(r *console.Request, req rows.WatchRequest) *liveWatch {
-	url := r.URL.RequestURI()
-	i := slices.IndexFunc(w.watches, func(live *liveWatch) bool { return live.url == url })
-	if i >= 0 {
-		old := w.watches[i]
-		if old.Err == nil || (r.IsRefresh() && !errors.Is(old.Err, errUnseen)) {
-			return old
-		}
-	} else if len(w.watches) == maxWatches {
-		i = 0
+// start begins the watch that the form describes.
+func (w *watcher) start(r *console.Request) error {
+	req, err := parseWatch(r)
+	if err != nil {
+		return err
 	}
-	if i >= 0 {
-		w.watches[i].cancel(errUnseen)
-		w.watches = slices.Delete(w.watches, i, i+1)
-	}
-	ctx, cancel := context.WithCancelCause(context.Background())
-	live := &liveWatch{url: url, cancel: cancel, lease: time.AfterFunc(watchLease, func() { cancel(errUnseen) })}
+	ctx, cancel := context.WithCancel(w.ctx)
+	live := &liveWatch{cancel: cancel, lease: time.AfterFunc(watchLease, cancel)}
 	live.Since = time.Now()
-	w.watches = append(w.watches, live)
+	if oldest := w.watches.add(r, live); oldest != nil {
+		oldest.cancel()
+	}
 	reader, notices := newReader(r, "module watch "+req.Module), modview.NewNotices(req.Module, live.note)
 	w.wg.Go(func() {
 		err := reader.Watch(ctx, req, func(e rows.Event) error {
@@ -123,9 +134,12 @@ func (w *watcher) findLocked(r *console.Request, req rows.WatchRequest) *liveWat
 		})
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		live.Err, live.IsRunning = err, false
+		live.Until, live.IsRunning = time.Now(), false
+		if ctx.Err() == nil {
+			live.Err = err
+		}
 	})
-	return live
+	return nil
 }
 
 func (live *liveWatch) note(format string, args ...any) {
@@ -139,7 +153,7 @@ func (live *liveWatch) addRows(b rows.Block) {
 		return
 	}
 	isShown := func(c rows.Column) bool { return c.Name != rowset.ColumnNamespace && c.Name != rowset.ColumnWorkload }
-	next := table{Columns: render.Map(slices.DeleteFunc(slices.Clone(b.Columns), func(c rows.Column) bool { return !isShown(c) }), newColumn)}
+	next := table{Columns: render.Map(slicesx.Filter(b.Columns, isShown), newColumn)}
 	skipped := b.Len - maxWatchRows
 	for values := range b.Rows() {
 		if skipped > 0 {
@@ -158,15 +172,13 @@ func (live *liveWatch) addRows(b rows.Block) {
 	if slices.Equal(next.Columns, live.Rows.Columns) {
 		next.Rows = append(next.Rows, live.Rows.Rows[:min(len(live.Rows.Rows), maxWatchRows-len(next.Rows))]...)
 	}
-	live.Rows, live.Total = next, live.Total+b.Len
+	live.Total += b.Len
+	next.Newest = live.Total
+	live.Rows = next
 }
 
 // close ends all watches.
 func (w *watcher) close() {
-	w.mu.Lock()
-	for _, live := range w.watches {
-		live.cancel(errUnseen)
-	}
-	w.mu.Unlock()
+	w.cancel()
 	w.wg.Wait()
 }

@@ -143,7 +143,8 @@ func (c *catcher) launch(cfg catch.Config, spec catch.Spec) <-chan error {
 				change(func() { s.Caught++ })
 				return nil
 			},
-			Warn: func(err error) { change(func() { s.Warning = err }) },
+			Recover: func() { change(func() { s.Warning = nil }) },
+			Warn:    func(err error) { change(func() { s.Warning = err }) },
 		})
 		change(func() {
 			s.Phase = catchEnded

@@ -1,7 +1,6 @@
 package requestpages
 
 import (
-	"cmp"
 	"net/http"
 	"regexp"
 	"strconv"
@@ -9,6 +8,7 @@ import (
 	"time"
 
 	"trivet/local/requests/inspector"
+	"trivet/local/requests/verdict"
 )
 
 // maxTokens is the number of JSON tokens that are colored. Each is an element to merge.
@@ -37,11 +37,13 @@ func highlightJSON(text string) (tokens []token) {
 // A status is the outcome of an exchange in a short and a long form.
 type status struct{ Tone, Short, Long string }
 
-func describeStatus(s inspector.Summary) status {
+func describeStatus(s inspector.Detail) status {
 	code := strconv.Itoa(s.Status)
-	v := status{"ok", cmp.Or(s.GRPCStatus, code), code + " " + http.StatusText(s.Status)}
+	v := status{"ok", verdict.FormatStatus(s), code + " " + http.StatusText(s.Status)}
 	if s.GRPCStatus != "" {
 		v.Long = "gRPC " + s.GRPCStatus
+	} else if v.Short != code && s.Status != 0 {
+		v.Long = v.Short
 	}
 	switch {
 	case s.Pending && s.Status == 0:
@@ -58,7 +60,7 @@ func describeStatus(s inspector.Summary) status {
 		return status{"bad", "aborted", v.Long + ", aborted"}
 	case s.Status/100 == 4:
 		v.Tone = "warn"
-	case s.Failed():
+	case verdict.HasFailed(s):
 		v.Tone = "bad"
 	case s.Status/100 != 2:
 		v.Tone = "info"
@@ -87,12 +89,9 @@ func layOutPhases(p inspector.Phases) []phase {
 	return phases
 }
 
-// hasIntercept reports whether an intercept delivered the request to a local process.
-func hasIntercept(d inspector.Detail) bool { return d.Pod == "" && d.Intercept != "" }
-
 // suggestPort returns the local port to which the request was replayed, if any.
 func suggestPort(d inspector.Detail) string {
-	if port, ok := strings.CutPrefix(d.To, "localhost:"); ok {
+	if port, ok := strings.CutPrefix(d.SentTo(), "localhost:"); ok {
 		return port
 	}
 	return ""

@@ -1,6 +1,7 @@
 package requestpages
 
 import (
+	"cmp"
 	"slices"
 
 	"trivet/cmd/trivet/internal/cli/ui/console"
@@ -18,20 +19,25 @@ type page struct {
 	Catch *catchState
 	// List has the newest request first.
 	List console.List[inspector.Summary]
+	// Statuses has the outcome of each item of List, by ID.
+	Statuses map[string]status
+	// Until is the start of the newest match in Unix nanoseconds. An export leaves out later ones.
+	Until int64
 	// Selected is nil if there is nothing to select.
 	Selected *selection
 }
 
 type selection struct {
 	inspector.Detail
-	// Own is set if the workload is the user's own program, so that a replay needs no port.
-	Own      bool
-	Revealed bool
-	Err      error
+	// Receiver says where a replay goes, and NoReceiver why that is not known.
+	Receiver   string
+	NoReceiver error
+	Revealed   bool
+	Err        error
 }
 
-func (c *catcher) loadPage(r *console.Request, h *inspector.History) (any, error) {
-	p := page{History: h, Catch: c.state()}
+func (s *section) loadPage(r *console.Request, h *inspector.History) (any, error) {
+	p := page{History: h, Catch: s.catcher.state()}
 	for _, process := range h.Processes {
 		p.Evicted += process.Evicted
 		if process.Run != "" {
@@ -45,24 +51,48 @@ func (c *catcher) loadPage(r *console.Request, h *inspector.History) (any, error
 	slices.Reverse(l.Matches)
 	p.List = console.Paginate(r, l.Matches, nil)
 	p.List.Total, p.Bytes = l.Count, l.Bytes
-	if id := r.Param("id"); id != "" {
-		p.Selected = loadSelection(r, h, id)
-	} else if len(l.Matches) > 0 {
-		p.Selected = loadSelection(r, h, p.List.Items[0].ID)
+	p.Statuses = s.describeRows(h, p.List.Items)
+	if len(l.Matches) > 0 {
+		p.Until = l.Matches[0].Start.UnixNano()
+		// The selection stays when further requests arrive.
+		r.Pin("id", cmp.Or(r.Param("id"), p.List.Items[0].ID))
 	}
-	if cfg, err := c.configure(); err == nil && p.Selected != nil {
-		p.Selected.Own = cfg.Context.OwnPrograms && p.Selected.Cluster == cfg.Context.DescribeCluster()
+	if id := r.Param("id"); id != "" {
+		defer s.connectOwn(r, h)()
+		p.Selected = loadSelection(r, h, id)
 	}
 	return p, nil
 }
 
-// isRevealed reports whether the user has asked for the credentials of a request. The parameter
-// names it, so that the next selection is masked again.
-func isRevealed(r *console.Request, id string) bool { return r.Param("reveal") == id }
+// describeRows returns the outcomes of requests by ID. That of a complete exchange can depend on
+// its bodies, which are read only when it enters the list.
+func (s *section) describeRows(h *inspector.History, rows []inspector.Summary) map[string]status {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all, finished := make(map[string]status), make(map[string]status)
+	for _, row := range rows {
+		if row.Pending || row.Aborted {
+			all[row.ID] = describeStatus(inspector.Detail{Summary: row})
+		} else if known, ok := s.finished[row.ID]; ok {
+			all[row.ID], finished[row.ID] = known, known
+		} else if d, err := h.Get(row.ID, false); err == nil { // or else it has just been evicted
+			all[row.ID] = describeStatus(d)
+			finished[row.ID] = all[row.ID]
+		}
+	}
+	s.finished = finished
+	return all
+}
+
+// isRevealed reports whether the user has just asked for the credentials of a request.
+func isRevealed(r *console.Request, id string) bool { return r.TakeParam("reveal") == id }
 
 func loadSelection(r *console.Request, h *inspector.History, id string) *selection {
 	s := &selection{Revealed: isRevealed(r, id)}
 	s.Detail, s.Err = h.Get(id, s.Revealed)
+	if s.Err == nil {
+		s.Receiver, s.NoReceiver = nameReceiver(h, s.Detail)
+	}
 	s.ID = id // also after an error
 	return s
 }

@@ -2,14 +2,16 @@
 
 const slowMillis = 4000; // a refresh that takes longer marks the page as stale
 const retryMillis = 1000;
-const labels = { live: "Live", late: "Delayed", paused: "Paused", selected: "Paused for selection", stale: "Stale", snapshot: "Refresh" };
+const labels = { live: "Live", late: "May be stale", paused: "Paused", selected: "Paused for selection", stale: "Stale", snapshot: "Refresh" };
 export const stoppedMessage = "The console is not running. Start trivet ui again and open its link.";
 
 const main = document.getElementById("main");
 const banner = document.getElementById("stale");
+const failure = document.getElementById("failure"); // why the page cannot be updated
+const reasons = document.getElementById("reasons"); // why its facts may be stale even so
 const indicator = document.getElementById("live");
 
-let shown = new URL(location.href); // the source of the content
+let shown = new URL(location.href); // the address of the content
 let etag = "";
 let updated = new Date();
 let paused = false;
@@ -25,14 +27,15 @@ function hasSelection() {
 }
 
 function currentState() {
-  if (!banner.hidden) return "stale";
+  if (failure.textContent) return "stale";
   if (interval() <= 0) return "snapshot";
   if (paused) return "paused";
   if (hasSelection()) return "selected";
-  return document.getElementById("late") ? "late" : "live";
+  return reasons.textContent ? "late" : "live";
 }
 
 function showState() {
+  banner.hidden = !failure.textContent && !reasons.textContent;
   const state = currentState();
   if (document.body.dataset.state === state) return;
   document.body.dataset.state = state;
@@ -41,8 +44,7 @@ function showState() {
 
 function markStale(cause) {
   const text = `Showing data from ${updated.toLocaleTimeString()}. ${cause}`;
-  if (banner.textContent !== text) banner.textContent = text; // screen readers announce every change
-  banner.hidden = false;
+  if (failure.textContent !== text) failure.textContent = text; // screen readers announce every change
   showState();
 }
 
@@ -78,10 +80,18 @@ function merge(target, source, keep) {
   });
 }
 
+// pinAddress shows the address that the server has given the content.
+function pinAddress() {
+  shown = new URL(main.dataset.address + location.hash, location.href);
+  if (shown.href !== location.href) history.replaceState(history.state, "", shown);
+}
+
 function render(page, keep) {
   const next = page.getElementById("main");
   document.title = page.title;
-  main.dataset.refresh = next.dataset.refresh;
+  Object.assign(main.dataset, next.dataset);
+  pinAddress();
+  merge(reasons, page.getElementById("reasons"), false);
   main.toggleAttribute("data-failed", next.hasAttribute("data-failed"));
   merge(document.getElementById("nav"), page.getElementById("nav"), false);
   merge(main, next, keep);
@@ -105,7 +115,7 @@ async function load(url, headers, show) {
     } else if (show(response, page)) {
       etag = response.headers.get("ETag");
       updated = new Date();
-      banner.hidden = true;
+      failure.textContent = "";
     }
   } catch (error) {
     if (request.signal.aborted) return;
@@ -120,8 +130,8 @@ async function load(url, headers, show) {
 // refresh reloads the current page. Unless forced, it yields to a selection or a click.
 export async function refresh(force = true) {
   if (main.hasAttribute("aria-busy")) return; // a navigation is under way
-  const slow = setTimeout(() => banner.hidden && !document.getElementById("late") && markStale("Waiting for an answer."), slowMillis);
-  await load(shown, { "Trivet-Refresh": "true", ...(etag && { "If-None-Match": etag }) }, (response, page) => {
+  const slow = setTimeout(() => banner.hidden && markStale("Waiting for an answer."), slowMillis);
+  await load(main.dataset.source, { "Trivet-Refresh": "true", ...(etag && { "If-None-Match": etag }) }, (response, page) => {
     if (response.status === 503 && !main.hasAttribute("data-failed")) {
       markStale(`Retrying: ${page.querySelector("[data-problem] .message").textContent}`);
       return false;
@@ -137,8 +147,8 @@ export async function refresh(force = true) {
 // edited fields, and scroll is the position to restore.
 export function navigate(url, { replace = false, keep = false, scroll } = {}) {
   main.setAttribute("aria-busy", "true");
-  return load(url, {}, (response, page) => {
-    const target = new URL(response.url);
+  return load(url, {}, (_, page) => {
+    const target = new URL(page.getElementById("main").dataset.address, location.href);
     target.hash = new URL(url, location.href).hash;
     history.replaceState({ scroll: scrollY }, "");
     history[replace || target.href === location.href ? "replaceState" : "pushState"](null, "", target);
@@ -146,7 +156,6 @@ export function navigate(url, { replace = false, keep = false, scroll } = {}) {
     const turned = target.searchParams.get("page") !== shown.searchParams.get("page");
     const focused = document.activeElement;
     const link = focused.href;
-    shown = target;
     render(page, keep && !moved);
     // A list beside its detail stays where it is.
     const stayed = link && main.contains(focused) && focused.href === link;
@@ -172,7 +181,7 @@ function poll() {
 function schedule() {
   showState();
   clearTimeout(timer);
-  timer = setTimeout(poll, banner.hidden ? interval() : retryMillis);
+  timer = setTimeout(poll, failure.textContent ? retryMillis : interval());
 }
 
 indicator.addEventListener("click", () => {
@@ -190,4 +199,5 @@ for (const type of ["pointerdown", "pointerup", "pointermove", "pointercancel"])
 }
 document.addEventListener("selectionchange", showState);
 document.addEventListener("visibilitychange", poll);
+pinAddress();
 schedule();
