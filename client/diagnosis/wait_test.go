@@ -22,7 +22,8 @@ func (s *shop) addWorker(protocol, verb, name string, timeout time.Duration, emp
 				s.rows[len(s.rows)-1].status = emptyStatus
 			}
 		}
-		if at = at.Add(took + ms); !isIdle {
+		at = at.Add(took + ms)
+		if !isIdle {
 			s.send(done, at, "worker-v1-0", 1)
 			at = at.Add(200 * ms)
 		}

@@ -157,14 +157,9 @@ func (l *callList) add(b rows.Batch) error {
 		}
 		// A row of several waiting calls has the start of the oldest.
 		isEarlier := r.Start().Before(l.Start) && !isTurn && (!isWaiting || r.Weight() == 1)
-		if l.catalog.isSidecar(selfOf(&k), k.Container) {
-			continue
-		}
-		if leg := l.legOf(&k); len(l.legs) < maxLegs || l.legs[leg] > 0 {
-			l.legs[leg] += float64(r.Weight())
-		}
+		l.countLeg(&k, r.Weight())
 		switch {
-		case k.Served, l.isForeign(r), isEarlier, r.Start().After(l.End):
+		case k.Served, l.isForeign(r), isEarlier, r.Start().After(l.End), l.catalog.isSidecar(selfOf(&k), k.Container):
 		case isTurn && outcome == diagnosis.Undecoded: // bytes in one direction, such as logs
 		case k.Protocol == "dns" && outcome == diagnosis.Succeeded && r.Latency() < requestcount.Noticeable:
 			if len(l.resolved) < maxCalls {
@@ -180,6 +175,14 @@ func (l *callList) add(b rows.Batch) error {
 
 func (l *callList) legOf(k *requestcount.Key) leg {
 	return l.catalog.legOf(k, k.Name, l.catalog.peerOf(k))
+}
+
+// countLeg adds requests to the pod's pathway, unless they are those of a service mesh.
+func (l *callList) countLeg(k *requestcount.Key, requests uint64) {
+	leg := l.legOf(k)
+	if hasRoom := len(l.legs) < maxLegs || l.legs[leg] > 0; hasRoom && !l.catalog.isSidecar(selfOf(k), k.Container) {
+		l.legs[leg] += float64(requests)
+	}
 }
 
 // isForeign reports whether a call belongs to another trace than the request.

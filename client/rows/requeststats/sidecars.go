@@ -48,6 +48,16 @@ func (p pathway) count(has func(leg) bool) (n float64) {
 // A service is a protocol that a container serves.
 type service struct{ container, protocol string }
 
+func (p pathway) countServed() map[service]float64 {
+	served := make(map[service]float64)
+	for l, n := range p {
+		if l.served {
+			served[service{l.container, l.protocol}] += n
+		}
+	}
+	return served
+}
+
 // A relay describes the traffic between the containers of a workload's pods.
 type relay struct {
 	// inner has the services whose requests come from the pod's other containers.
@@ -67,12 +77,7 @@ type databaseProxy struct {
 
 func (p pathway) findRelay() relay {
 	r := relay{make(map[service]bool), make(map[string]databaseProxy), make(map[[2]string]bool), make(map[string]bool)}
-	served, forwarders := make(map[service]float64), make(map[string]bool)
-	for l, n := range p {
-		if l.served {
-			served[service{l.container, l.protocol}] += n
-		}
-	}
+	served, forwarders := p.countServed(), make(map[string]bool)
 	for s, n := range served {
 		sent := p.count(func(l leg) bool {
 			return l.isInner && !l.served && l.protocol == s.protocol && l.container != s.container
@@ -152,8 +157,8 @@ func (r relay) isRepeat(l leg) bool {
 	return l.isInner && len(r.inner) > 0 && (enters || leaves)
 }
 
-// joinLegs returns named series without those of database proxies, and marks the others that repeat requests.
-func (c catalog) joinLegs(all []series) (joined []series) {
+// findRelays returns the leg of each series, and the relays of the workloads that call their own pods.
+func (c catalog) findRelays(all []series) ([]leg, map[Endpoint]relay) {
 	legs, pathways := make([]leg, len(all)), make(map[Endpoint]pathway)
 	for i, s := range all {
 		legs[i] = c.legOf(&s.Key, s.Route.Name, s.peer())
@@ -172,26 +177,33 @@ func (c catalog) joinLegs(all []series) (joined []series) {
 	for w, p := range pathways {
 		relays[w] = p.findRelay()
 	}
+	return legs, relays
+}
+
+// joinLegs returns named series without those of database proxies, and marks the others that repeat requests.
+func (c catalog) joinLegs(all []series) (joined []series) {
+	legs, relays := c.findRelays(all)
 	sidecars := make(map[containerID]*diagnosis.Sidecar)
+	sidecarOf := func(s series, container string) *diagnosis.Sidecar {
+		sidecar := ensure(sidecars, containerID{s.Route.Workload, s.Pod, container})
+		sidecar.Container = container
+		return sidecar
+	}
 	for i, s := range all {
 		r, l := relays[s.Route.Workload], legs[i]
-		sidecarOf := func(container string) *diagnosis.Sidecar {
-			sidecar := ensure(sidecars, containerID{s.Route.Workload, s.Pod, container})
-			sidecar.Container = container
-			return sidecar
-		}
-		if proxy, ok := r.proxyOf(l); ok {
-			s.Route.Dependency, s.Sidecar = proxy.server, sidecarOf(proxy.container)
-		} else if r.isOfProxy(l) {
-			if !s.Served {
-				sidecar := sidecarOf(s.Container)
-				sidecar.Calls = append(sidecar.Calls, s.Series)
-			}
+		switch proxy, isProxied := r.proxyOf(l); {
+		case isProxied:
+			s.Route.Dependency, s.Sidecar = proxy.server, sidecarOf(s, proxy.container)
+		case !r.isOfProxy(l):
+			s.isRepeat = r.isRepeat(l)
+		case s.Served:
+			continue
+		default:
+			sidecar := sidecarOf(s, s.Container)
+			sidecar.Calls = append(sidecar.Calls, s.Series)
 			if !isProxysOwn(&s.Key) {
 				continue
 			}
-		} else {
-			s.isRepeat = r.isRepeat(l)
 		}
 		joined = append(joined, s)
 	}
