@@ -1,7 +1,7 @@
 # The image has one static program, which is the server, the node and the CLI. Its licenses
 # are in /licenses.
 # "docker build ." compiles it. This file works with BuildKit, the classic builder and Buildah.
-ARG GO_IMAGE=golang:1.26
+ARG GO_IMAGE=golang:1.27
 ARG BASE_IMAGE=scratch
 
 # A new volume inherits the owner of its mount point, so these must exist in the image.

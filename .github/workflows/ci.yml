@@ -35,7 +35,7 @@ jobs:
     timeout-minutes: 120
     # "make deps" is written for Debian 12. The tests load eBPF programs, and start containers and Kubernetes.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --pid host --cgroupns host
       volumes:
         - /tmp # the tests' container engines cannot keep their data on an overlay
@@ -45,6 +45,9 @@ jobs:
           fetch-depth: 0 # the tests of upgrades build the released commits
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The container shares Ubuntu's kernel, which denies ordinary users the namespaces that "trivet run" needs.

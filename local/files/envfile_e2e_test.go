@@ -39,7 +39,6 @@ func TestEnvFilesThroughRealReaders(t *testing.T) {
 	if _, err := os.Stat("testdata/node_modules/dotenv"); err != nil {
 		t.Skip(`npm's dotenv is not installed; run "make deps"`) // which "make test-e2e" reports as a failure
 	}
-	hasEnvFile := exec.CommandContext(t.Context(), "node", "--env-file", os.DevNull, "-e", "").Run() == nil
 	const (
 		printNode   = `for (const [k, v] of Object.entries(env)) process.stdout.write(k + "=" + v + "\0")`
 		printPython = `; sys.stdout.buffer.write("".join(f"{k}={v}\0" for k, v in env.items()).encode())`
@@ -67,10 +66,6 @@ func TestEnvFilesThroughRealReaders(t *testing.T) {
 			t.Errorf("%s holds only %d of %d variables, or not the JSON", format, len(want), len(env))
 		}
 		for name, args := range readers {
-			if slices.Contains(args, "--env-file") && !hasEnvFile {
-				t.Log("node --env-file is not tested: it needs Node.js 20.6, and Debian 12 has 18")
-				continue
-			}
 			cmd := exec.CommandContext(t.Context(), args[0], append(args[1:], file)...)
 			cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 			out, err := cmd.Output()

@@ -35,8 +35,7 @@ func (e *execution) createTables(db *sqlite3.Conn, tables []*sqlcompile.Table) e
 			return &table{e, t}, db.DeclareVTab("CREATE TABLE x (" + strings.Join(names, ", ") + ")")
 		}
 		// Without a constructor, the module is itself a table.
-		//nolint:staticcheck // The replacement is a generic method, which needs Go 1.27.
-		if err := sqlite3.CreateModule(db, t.Name, nil, connect); err != nil {
+		if err := db.CreateModule(t.Name, nil, connect); err != nil {
 			return err
 		}
 	}

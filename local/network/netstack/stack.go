@@ -98,16 +98,11 @@ func (n *Stack) Close() {
 	n.resolvers.Wait()
 }
 
-func destinationOf(id stack.TransportEndpointID) netip.AddrPort {
-	ip, _ := netip.AddrFromSlice(id.LocalAddress.AsSlice())
-	return netip.AddrPortFrom(ip, id.LocalPort)
-}
-
 // acceptTCP dials before it answers the SYN, so that a closed port looks closed.
 func (n *Stack) acceptTCP(req *tcp.ForwarderRequest) {
 	conns := n.cfg.Conns
 	started := conns.Go(func(context.Context) {
-		remote, err := n.cfg.Dial(conns.Running(), "tcp", destinationOf(req.ID()))
+		remote, err := n.cfg.Dial(conns.Running(), "tcp", req.ID().Local)
 		if err != nil {
 			req.Complete(true)
 			return
@@ -127,7 +122,7 @@ func (n *Stack) acceptTCP(req *tcp.ForwarderRequest) {
 }
 
 func (n *Stack) acceptUDP(req *udp.ForwarderRequest) bool {
-	to := destinationOf(req.ID())
+	to := req.ID().Local
 	if !to.Addr().IsGlobalUnicast() && !to.Addr().IsLoopback() {
 		return false
 	}
@@ -154,8 +149,8 @@ func (n *Stack) Dial(ctx context.Context, network string, to netip.AddrPort) (ne
 	if to.Addr().Is6() {
 		protocol, from = ipv6.ProtocolNumber, gatewayIPv6
 	}
-	local := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(from.AsSlice())}
-	remote := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(to.Addr().AsSlice()), Port: to.Port()}
+	local := tcpip.FullAddress{NIC: nicID, Addr: from}
+	remote := tcpip.FullAddress{NIC: nicID, Addr: to.Addr(), Port: to.Port()}
 	if network == "udp" {
 		conn, err := gonet.DialUDP(n.stack, &local, &remote, protocol)
 		if err != nil {
@@ -195,8 +190,8 @@ func (n *Stack) Dial(ctx context.Context, network string, to netip.AddrPort) (ne
 }
 
 func (n *Stack) startResolvers() error {
-	addr := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(Gateway.As4()), Port: dnsPort}
-	gateway := tcpip.ProtocolAddress{Protocol: ipv4.ProtocolNumber, AddressWithPrefix: addr.Addr.WithPrefix()}
+	addr := tcpip.FullAddress{NIC: nicID, Addr: Gateway, Port: dnsPort}
+	gateway := tcpip.ProtocolAddress{Protocol: ipv4.ProtocolNumber, AddressWithPrefix: tcpip.FullPrefix(Gateway)}
 	if err := n.stack.AddProtocolAddress(nicID, gateway, stack.AddressProperties{}); err != nil {
 		return errors.New(err.String())
 	}

@@ -102,6 +102,6 @@ func cutIPHeader(packet []byte) (to netip.Addr, _ header.TCP) {
 	if ip.TransportProtocol() != header.TCPProtocolNumber {
 		return to, nil
 	}
-	to, _ = netip.AddrFromSlice(new(ip.DestinationAddress()).AsSlice())
+	to = ip.DestinationAddress()
 	return to, packet[size:]
 }
