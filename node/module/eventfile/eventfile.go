@@ -140,6 +140,10 @@ func readHeader(file io.ReadSeeker) (*Reader, error) {
 		return nil, damaged(err)
 	}
 	if err := format.CheckText("the file", string(line), version); err != nil {
+		// A damaged digit looks like another version, until the checksum at the end.
+		if _, readErr := io.Copy(io.Discard, r.src); readErr != nil {
+			return nil, damaged(readErr)
+		}
 		return nil, err
 	}
 	line, err = r.src.ReadSlice('\n')
