@@ -51,7 +51,10 @@ func serveProxy(ln net.Listener, conns *Group, dial DialNameFunc) {
 		ErrorLog:      quiet,
 		FlushInterval: -1,
 	}}
-	web := &http.Server{Handler: s, ReadHeaderTimeout: handshakeTimeout, IdleTimeout: idleTimeout, ErrorLog: quiet}
+	web := &http.Server{
+		Handler: s, ReadHeaderTimeout: handshakeTimeout, IdleTimeout: idleTimeout, ErrorLog: quiet,
+		MaxHeaderValueCount: http.DefaultMaxHeaderBytes, // the destination decides how many are too many
+	}
 	queue := connqueue.New(ln.Addr(), 0)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = web.Serve(queue) }) // fails when the queue is closed

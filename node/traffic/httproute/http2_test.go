@@ -34,7 +34,7 @@ func onlyH2C() *http.Protocols {
 }
 
 func serveH2C(t testing.TB, ln net.Listener, h http.HandlerFunc) {
-	s := &http.Server{Handler: h, Protocols: onlyH2C()}
+	s := &http.Server{Handler: h, Protocols: onlyH2C(), MaxHeaderValueCount: http.DefaultMaxHeaderBytes}
 	go func() { _ = s.Serve(ln) }()
 	t.Cleanup(func() { s.Close() })
 }
