@@ -24,16 +24,16 @@ type chart struct {
 // charts groups rows whose case names differ only after the last colon.
 func (r *Result) charts() (charts []chart) {
 	for _, x := range r.Rows {
-		at := strings.LastIndex(x.Case, ": ")
-		if at < 0 {
+		name, subject, ok := strings.CutLast(x.Case, ": ")
+		if !ok {
 			continue
 		}
-		title := x.Case[:at] + ": " + describeMetric(x.Metric)
+		title := name + ": " + describeMetric(x.Metric)
 		i := slices.IndexFunc(charts, func(c chart) bool { return c.title == title })
 		if i < 0 {
 			i, charts = len(charts), append(charts, chart{title: title})
 		}
-		x.Case = x.Case[at+2:]
+		x.Case = subject
 		charts[i].rows = append(charts[i].rows, x)
 	}
 	return charts

@@ -41,11 +41,11 @@ func RequestFromContext(ctx context.Context) (*Request, error) {
 	bad := func() error {
 		return errs.Errorf(codes.InvalidArgument, "metadata %s %q is not <writer>/<number>/<lowest>", MetaRequest, raw)
 	}
-	rest, low, ok := cutLast(raw)
+	rest, low, ok := strings.CutLast(raw, "/")
 	if !ok {
 		return nil, bad()
 	}
-	writer, num, ok := cutLast(rest)
+	writer, num, ok := strings.CutLast(rest, "/")
 	// A writer that cannot be encoded would fail every command in its batch.
 	if !ok || writer == "" || len(writer) > maxWriter || !utf8.ValidString(writer) {
 		return nil, bad()
@@ -57,14 +57,6 @@ func RequestFromContext(ctx context.Context) (*Request, error) {
 	}
 	// The prefix keeps clients out of the "server/" namespace.
 	return &Request{Writer: "client/" + writer, Number: number, Lowest: lowest}, nil
-}
-
-func cutLast(s string) (before, after string, ok bool) {
-	i := strings.LastIndexByte(s, '/')
-	if i < 0 {
-		return "", "", false
-	}
-	return s[:i], s[i+1:], true
 }
 
 // ReadOptions returns the consistency level and last seen revision from the

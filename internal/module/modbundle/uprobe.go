@@ -11,12 +11,12 @@ func (p *Program) IsUprobe() bool { return p.Attach == Uprobe || p.Attach == Ure
 
 // Function splits a target of the form NAME or NAME+OFFSET.
 func (p *Program) Function() (name string, offset uint64) {
-	i := strings.LastIndex(p.Target, "+")
-	offset, err := strconv.ParseUint(p.Target[i+1:], 0, 64)
-	if i < 0 || err != nil {
+	name, number, _ := strings.CutLast(p.Target, "+")
+	offset, err := strconv.ParseUint(number, 0, 64)
+	if err != nil {
 		return p.Target, 0
 	}
-	return p.Target[:i], offset
+	return name, offset
 }
 
 func (p *Program) hasValidTarget() bool {

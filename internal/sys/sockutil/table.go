@@ -56,15 +56,14 @@ func parseNetstat(table string) (bound []netip.AddrPort, err error) {
 		}
 		err = nil
 		waiting := f[remote] == "*.*" && (len(f) == state || f[state] == "LISTEN")
-		dot := strings.LastIndexByte(f[local], '.')
-		host := f[local][:dot]
+		host, number, _ := strings.CutLast(f[local], ".")
 		if host == "*" && strings.HasSuffix(f[protocol], "6") { // tcp6, or tcp46 for both families
 			host = "::"
 		} else if host == "*" {
 			host = "0.0.0.0"
 		}
 		addr, addrErr := netip.ParseAddr(host) // long IPv6 addresses are cut short
-		if port, err := strconv.ParseUint(f[local][dot+1:], 10, 16); waiting && addrErr == nil && err == nil {
+		if port, err := strconv.ParseUint(number, 10, 16); waiting && addrErr == nil && err == nil {
 			bound = append(bound, netip.AddrPortFrom(addr, uint16(port)))
 		}
 	}
