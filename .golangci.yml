@@ -30,6 +30,13 @@ linters:
       # A struct tag cannot be split.
       - linters: [lll]
         source: '`.*doc:"'
+      # A receive that only waits for a goroutine to end.
+      - linters: [errcheck]
+        text: "^Error return value is not checked$"
+        source: '(^\s*|; |case )<-[\w.]+'
+      # Min is the minimum, and not minutes.
+      - linters: [revive]
+        text: 'unit-specific suffix "Min"'
       # Editor refactorings, not defects.
       - linters: [staticcheck]
         text: "^QF1"

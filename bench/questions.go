@@ -66,7 +66,8 @@ func Questions(ctx context.Context, o QuestionsOptions) (_ *Result, err error) {
 		fmt.Fprintf(o.Progress, "open-snoop: %s; %s: %s\n", asked, subjectUntraced, plain)
 		results[subjectTrivet], results[subjectUntraced] = append(results[subjectTrivet], asked), append(results[subjectUntraced], plain)
 	}
-	addSubjectRows(res, "open-snoop", []string{subjectTrivet, subjectUntraced}, []column{{metricFirstRow, "ms"}, {metricOpenCPU, "ns"}}, results)
+	columns := []column{{metricFirstRow, "ms"}, {metricOpenCPU, "ns"}}
+	addSubjectRows(res, "open-snoop", []string{subjectTrivet, subjectUntraced}, columns, results)
 	checkTargets(res, "open-snoop", []targetSpec{atMost(metricFirstRow, 2000), atMost(metricOpenCPU, 1.1).times(subjectUntraced)}, results)
 	return res, nil
 }
@@ -104,7 +105,8 @@ func measureQuestion(ctx context.Context, r *floodRun, round int) (plain, asked 
 	}
 	firstRow := time.Since(began)
 	during, err := timeOpens(ctx, filepath.Join(r.dir, "dev.log"))
-	return measurement{metricOpenCPU: before}, measurement{metricFirstRow: firstRow.Seconds() * 1e3, metricOpenCPU: during}, errors.Join(err, watch.Stop())
+	asked = measurement{metricFirstRow: firstRow.Seconds() * 1e3, metricOpenCPU: during}
+	return measurement{metricOpenCPU: before}, asked, errors.Join(err, watch.Stop())
 }
 
 // timeOpens lets the node settle, and returns the nanoseconds of CPU time that it takes to open and close a file.

@@ -63,7 +63,8 @@ func (s *Server) newModuleServices(access *grants.Authorizer) (*moduleapi.Servic
 	replicator := &blobs.Replicator{Self: s.ID(), Store: store, Peers: s.dir}
 	s.backup.Bundles = replicator
 	bundles := moduleapi.New(moduleapi.Config{
-		Core: s.engine, Blobs: replicator, Trust: s.cfg.Trust, Access: access, Catalog: s.catalog, Builtin: s.cfg.Builtin, Stopping: s.stopping,
+		Core: s.engine, Blobs: replicator, Trust: s.cfg.Trust, Stopping: s.stopping,
+		Access: access, Catalog: s.catalog, Builtin: s.cfg.Builtin,
 	})
 	s.bundles = store
 	repairer := &blobs.Repairer{Store: store, Root: s.machine.Root, Peers: s.dir, Logger: s.log}

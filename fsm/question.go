@@ -23,7 +23,8 @@ func (r *Root) Questions(yield func(*commandv1.QuestionRow) bool) { r.questions.
 
 // putQuestion trusts the proposing server to have checked the caller's grants, some of which only Kubernetes knows.
 func (t *tx) putQuestion(op *commandv1.PutQuestion) *commandv1.Result {
-	if res := firstRejection(checkName("question ID", op.GetId()), checkName("module name", op.GetModule()), checkScope(op.GetScope())); res != nil {
+	if res := firstRejection(checkName("question ID", op.GetId()), checkName("module name", op.GetModule()),
+		checkScope(op.GetScope())); res != nil {
 		return res
 	}
 	if modscope.IsEmpty(op.GetScope()) || op.GetDuration() < 0 || op.GetDuration() > maxDuration {
@@ -42,7 +43,8 @@ func (t *tx) putQuestion(op *commandv1.PutQuestion) *commandv1.Result {
 			return res
 		}
 		row = &commandv1.QuestionRow{
-			Id: op.GetId(), Module: op.GetModule(), Params: op.GetParams(), CreatedBy: t.cmd.GetIdentity(), EndsAt: t.endAfter(op.GetDuration()),
+			Id: op.GetId(), Module: op.GetModule(), Params: op.GetParams(),
+			CreatedBy: t.cmd.GetIdentity(), EndsAt: t.endAfter(op.GetDuration()),
 		}
 	}
 	// A node stays after its last pod, whose final rows are still to come.
@@ -68,7 +70,8 @@ func (t *tx) checkRoomForQuestion(op *commandv1.PutQuestion) *commandv1.Result {
 	case own >= maxQuestionsPerIdentity:
 		return withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED, "you already watch %d modules that are not deployed", own), hint)
 	case t.work.questions.rows.Len() >= maxQuestions:
-		return withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED, "users already watch %d modules that are not deployed", maxQuestions), hint)
+		return withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED,
+			"users already watch %d modules that are not deployed", maxQuestions), hint)
 	}
 	return t.checkSize("question", &commandv1.PutQuestion{Params: op.GetParams()}, maxNodeBytes)
 }

@@ -58,15 +58,8 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	if m.GetState() == deployed {
 		row.FromDigest = m.GetDigest()
 	}
-	current, rollingOut := t.work.UnfinishedRollout(m.GetName())
-	row.Scope, row.EndsAt, row.Duration = m.GetScope(), m.GetEndsAt(), op.Duration
-	if op.Scope != nil {
-		row.Scope = copyScope(op.GetScope())
-	}
-	if op.Duration != nil {
-		row.EndsAt = t.endAfter(op.GetDuration())
-	}
-	if rollingOut && samePlan(current, row) {
+	t.limitRollout(row, m, op)
+	if current, ok := t.work.UnfinishedRollout(m.GetName()); ok && samePlan(current, row) {
 		return withRollout(current) // a retry, or a user reattaching to the rollout
 	}
 	if res := t.checkNoRollout(m.GetName()); res != nil {

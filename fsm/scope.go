@@ -36,6 +36,17 @@ func copyScope(scope *modulev1.Scope) *modulev1.Scope {
 
 func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
+// limitRollout gives a new rollout the scope and the end that op sets, or else those of its module.
+func (t *tx) limitRollout(row *commandv1.RolloutRow, m *commandv1.ModuleRow, op *commandv1.StartRollout) {
+	row.Scope, row.EndsAt, row.Duration = m.GetScope(), m.GetEndsAt(), op.Duration
+	if op.Scope != nil {
+		row.Scope = copyScope(op.GetScope())
+	}
+	if op.Duration != nil {
+		row.EndsAt = t.endAfter(op.GetDuration())
+	}
+}
+
 // endAfter returns the time after a duration, or zero for a duration of zero.
 func (t *tx) endAfter(duration int64) int64 {
 	if duration == 0 {

@@ -30,7 +30,9 @@ func TestIsBuiltin(t *testing.T) {
 	for change, edit := range map[string]func(*modbundle.Bundle){
 		"object": func(b *modbundle.Bundle) { b.Objects = load("exec-snoop", nil).Objects },
 		"guest":  func(b *modbundle.Bundle) { b.Wasm = append(bytes.Clone(b.Wasm), 0) },
-		"column": func(b *modbundle.Bundle) { b.Source = bytes.ReplaceAll(b.Source, []byte("private: true"), []byte("private: false")) },
+		"column": func(b *modbundle.Bundle) {
+			b.Source = bytes.ReplaceAll(b.Source, []byte("private: true"), []byte("private: false"))
+		},
 	} {
 		b := load("log-patterns", nil)
 		edit(b)

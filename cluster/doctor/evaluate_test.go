@@ -64,8 +64,10 @@ func (f *fixture) Identity(uri string) (*commandv1.IdentityRow, bool) {
 
 func (f *fixture) Node(name string) (*commandv1.NodeRow, bool) { return f.nodes[0], name != "bare" }
 
-func (f *fixture) Len(fsm.Table) int                                   { return len(f.nodes) + f.otherNodes }
-func (f *fixture) Nodes(yield func(*commandv1.NodeRow) bool)           { slices.Values(f.nodes)(yield) }
+func (f *fixture) Len(fsm.Table) int { return len(f.nodes) + f.otherNodes }
+
+func (f *fixture) Nodes(yield func(*commandv1.NodeRow) bool) { slices.Values(f.nodes)(yield) }
+
 func (f *fixture) Sessions(yield func(*commandv1.SessionRow) bool)     { slices.Values(f.agents)(yield) }
 func (f *fixture) Keys(yield func(*commandv1.KeyRow) bool)             { yield(&f.key) }
 func (f *fixture) Intercepts(yield func(*commandv1.InterceptRow) bool) { yield(&f.intercept) }
@@ -73,6 +75,7 @@ func (f *fixture) InstancesOf(string) iter.Seq[*commandv1.InstanceRow] { return 
 func (f *fixture) RolloutsOf(string) iter.Seq[*commandv1.RolloutRow]   { return only(&f.rollout) }
 
 func (f *fixture) Policies(yield func(*commandv1.PolicyRow) bool) { slices.Values(f.policies)(yield) }
+
 func (f *fixture) WorkloadsOn(string) iter.Seq[*commandv1.WorkloadRow] {
 	return slices.Values(f.workloads)
 }

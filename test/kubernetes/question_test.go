@@ -21,7 +21,8 @@ import (
 // secret, and dial a closed port, with a pause between the rounds.
 func curiousPods(name, secret, pause string) string {
 	return deployment(name, 2, fmt.Sprintf(`containers: [{name: app, image: $IMAGE, command: [sh, -c,
-'while sleep %s; do sample -get http://%s.invalid; sample -get http://127.0.0.1:1; for i in $(seq 200); do true </%[2]s; done; done 2>/dev/null']}]`, pause, secret))
+'while sleep %s; do sample -get http://%s.invalid; sample -get http://127.0.0.1:1;
+for i in $(seq 200); do true </%[2]s; done; done 2>/dev/null']}]`, pause, secret))
 }
 
 // A watchCommand is a running "module watch".

@@ -94,7 +94,8 @@ func planModule(root *fsm.Root, name, digest string, now time.Time) plan {
 		return plan{
 			problem: fmt.Sprintf("module %s does not follow the configuration, because %s has changed it",
 				name, cmp.Or(m.GetChangedBy(), last.GetCreatedBy())),
-			hint: fmt.Sprintf("hand it back with `trivet module deploy %s` (and --param tls=true for requests.tls, and -A --for 0 after a scope or an end), "+
+			hint: fmt.Sprintf("hand it back with `trivet module deploy %s` (and --param tls=true for requests.tls, "+
+				"and -A --for 0 after a scope or an end), "+
 				"or remove it from modules.deploy (in the chart, set %[1]s.enabled=false)", name),
 		}
 	case last.GetState() != commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK || last.GetToDigest() != digest:

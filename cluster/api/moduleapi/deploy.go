@@ -31,11 +31,11 @@ func (s *Service) Deploy(ctx context.Context, req *modulev1.DeployRequest) (*mod
 	return &modulev1.DeployResponse{Module: m}, err
 }
 
-// planDeploy returns the commands that carry out the request of the user with the given name.
-func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*commandv1.Command, error) {
-	name, strategy := req.GetName(), req.GetStrategy()
+// newStart returns the rollout that req describes by itself.
+func newStart(req *modulev1.DeployRequest) *commandv1.StartRollout {
+	strategy := req.GetStrategy()
 	start := &commandv1.StartRollout{
-		Module:           name,
+		Module:           req.GetName(),
 		Digest:           req.GetDigest(),
 		Selector:         req.GetSelector(),
 		Waves:            strategy.GetWaves(),
@@ -48,6 +48,12 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 	if req.GetDuration() != nil {
 		start.Duration = new(int64(req.GetDuration().AsDuration()))
 	}
+	return start
+}
+
+// planDeploy returns the commands that carry out the request of the user with the given name.
+func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*commandv1.Command, error) {
+	name, start := req.GetName(), newStart(req)
 	module, _ := root.Module(name)
 	last := lastRollout(root, name)
 	_, rollingOut := root.UnfinishedRollout(name)
@@ -71,13 +77,7 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 	continues := rollingOut && start.Digest == last.GetToDigest()
 	if continues || req.GetDigest() == "" {
 		inheritPlan(start, last)
-		// A running module keeps its end, and one that starts again runs for as long as before.
-		if continues || module.GetState() != deployer.ModuleState_DEPLOYED {
-			start.Duration = cmp.Or(start.Duration, last.Duration)
-		}
-	}
-	if continues && start.Scope == nil && module.GetScope() != nil {
-		start.Scope = new(modulev1.Scope) // the rollout removes the scope
+		inheritLimits(start, last, module, continues)
 	}
 	// The state machine accepts the plan of the unfinished rollout, and refuses any other.
 	cmds := []*commandv1.Command{{Op: &commandv1.Command_StartRollout{StartRollout: start}}}
@@ -106,7 +106,18 @@ func inheritPlan(start *commandv1.StartRollout, last *commandv1.RolloutRow) {
 	if len(start.Selector) == 0 {
 		start.Selector = last.GetSelector()
 	}
+}
+
+// inheritLimits fills in the scope and the duration of the last rollout, which start may continue.
+func inheritLimits(start *commandv1.StartRollout, last *commandv1.RolloutRow, module *commandv1.ModuleRow, continues bool) {
 	start.Scope = cmp.Or(start.Scope, last.GetScope())
+	if continues && start.Scope == nil && module.GetScope() != nil {
+		start.Scope = new(modulev1.Scope) // the rollout removes the scope
+	}
+	// A running module keeps its end, and one that starts again runs for as long as before.
+	if continues || module.GetState() != deployer.ModuleState_DEPLOYED {
+		start.Duration = cmp.Or(start.Duration, last.Duration)
+	}
 }
 
 // lastRollout returns the latest rollout of a module, or nil.

@@ -124,7 +124,8 @@ func readQuestionLimit(root *fsm.Root, module string) (time.Duration, error) {
 		limit, _ = settings.ParseQuestionLimit(row.GetValue()) // validated on write
 	}
 	if limit == 0 {
-		return 0, errs.Errorf(codes.FailedPrecondition, "this cluster runs only deployed modules, because %s is 0", settings.KeyQuestionLimit).
+		return 0, errs.Errorf(codes.FailedPrecondition,
+			"this cluster runs only deployed modules, because %s is 0", settings.KeyQuestionLimit).
 			WithHint("an operator can change that setting, or run: trivet module deploy %s", errs.ShellQuote(module))
 	}
 	return limit, nil

@@ -52,7 +52,7 @@ func listIfSet(name string) []string {
 
 // selectPods returns the part of req that the caller may observe. It fails with NotFound if that has no workload.
 func (s *Service) selectPods(ctx context.Context, root *fsm.Root, req *modulev1.AskRequest) (out selection, _ error) {
-	wanted, isPod := toScope(req), func(p *commandv1.Pod) bool { return req.GetPod() == "" || p.GetName() == req.GetPod() }
+	wanted := toScope(req)
 	if modscope.IsEmpty(wanted) && req.GetPod() == "" {
 		return out, errs.Errorf(codes.InvalidArgument, "a module that is not deployed runs only for a workload or a namespace").
 			WithHint("add -w WORKLOAD or -n NAMESPACE")
@@ -67,18 +67,13 @@ func (s *Service) selectPods(ctx context.Context, root *fsm.Root, req *modulev1.
 			continue
 		}
 		w, _ := s.cfg.Catalog.Get(key.Namespace, key.Name)
-		if req.GetPod() != "" && !slices.ContainsFunc(w.GetPods(), isPod) {
-			continue
-		}
-		out.scope.Namespaces, out.scope.Workloads = append(out.scope.Namespaces, key.Namespace), append(out.scope.Workloads, key.Name)
-		for _, pod := range w.GetPods() {
-			if isPod(pod) {
-				out.addNode(catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}, pod)
-			}
+		if out.addPods(catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}, w.GetPods(), req.GetPod()) {
+			out.scope.Namespaces, out.scope.Workloads = append(out.scope.Namespaces, key.Namespace), append(out.scope.Workloads, key.Name)
 		}
 	}
 	if modscope.IsEmpty(out.scope) {
-		return selection{}, errs.Errorf(codes.NotFound, "found no %s", describeRequest(req)).WithHint("run `trivet list -A` to see your workloads")
+		return selection{}, errs.Errorf(codes.NotFound, "found no %s", describeRequest(req)).
+			WithHint("run `trivet list -A` to see your workloads")
 	}
 	if req.GetWorkload()+req.GetPod() == "" && shows(req.GetNamespace(), "") {
 		out.scope.Workloads = nil // new workloads count from their first event
@@ -98,6 +93,18 @@ func (s *Service) requireView(ctx context.Context, req *modulev1.AskRequest) (sh
 	return func(namespace, workload string) bool { return view.Shows(v, namespace, workload) }, err
 }
 
+// addPods adds the nodes of a workload's pods, or of the one with the given name. It reports false if that is not among them.
+func (s *selection) addPods(coverage catalog.Coverage, pods []*commandv1.Pod, name string) bool {
+	found := name == ""
+	for _, pod := range pods {
+		if name == "" || pod.GetName() == name {
+			s.addNode(coverage, pod)
+			found = true
+		}
+	}
+	return found
+}
+
 func (s *selection) addNode(coverage catalog.Coverage, pod *commandv1.Pod) {
 	node, _ := coverage.Root.Node(pod.GetNode())
 	switch missing, unserved := node.GetMissingFeatures()[feature.Modules], coverage.CheckPod(pod); {
@@ -105,10 +112,12 @@ func (s *selection) addNode(coverage catalog.Coverage, pod *commandv1.Pod) {
 	case unserved != nil:
 		s.unserved = unserved
 	case !node.GetModules():
-		s.unserved = errs.Errorf(codes.FailedPrecondition, "modules are disabled on node %s, which runs pod %s", node.GetName(), pod.GetName()).
+		s.unserved = errs.Errorf(codes.FailedPrecondition,
+			"modules are disabled on node %s, which runs pod %s", node.GetName(), pod.GetName()).
 			WithHint("an administrator can set modules.enabled to true, in the chart or in the nodes' configuration")
 	case missing != "":
-		s.unserved = errs.New(codes.FailedPrecondition, feature.ReasonMissing, "node %s runs pod %s, but %s", node.GetName(), pod.GetName(), missing)
+		s.unserved = errs.New(codes.FailedPrecondition, feature.ReasonMissing,
+			"node %s runs pod %s, but %s", node.GetName(), pod.GetName(), missing)
 	default:
 		s.nodes = append(s.nodes, node.GetName())
 	}

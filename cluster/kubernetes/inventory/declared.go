@@ -225,7 +225,7 @@ func (d declarer) setField(v *carrierv1.DeclaredVariable, field string) {
 	case "metadata.annotations":
 		value, isSet = d.meta.Annotations[key]
 	case "spec.serviceAccountName":
-		value = cmp.Or(d.spec.ServiceAccountName, d.spec.DeprecatedServiceAccount, "default")
+		value = cmp.Or(d.spec.ServiceAccountName, "default") // the API server copies the deprecated field to this one
 	}
 	// A label or an annotation that a pod lacks is empty.
 	mayBeEmpty := isSet || (isMap && !d.isTemplate)

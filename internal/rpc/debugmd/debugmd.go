@@ -12,7 +12,9 @@ const (
 	Duration = "trivet-duration"
 	// Namespace and Workload restrict the trace to the processes of a workload, and Pod to one
 	// of its pods. A node that does so repeats Workload in the response's header.
-	Namespace, Workload, Pod = "trivet-namespace", "trivet-workload", "trivet-pod"
+	Namespace = "trivet-namespace"
+	Workload  = "trivet-workload"
+	Pod       = "trivet-pod"
 )
 
 // Timestamps in a request of GetLogs asks for the times of raw entries. If the response's header has

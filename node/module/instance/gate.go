@@ -30,7 +30,8 @@ func (i *Instance) openGate() error {
 	case i.cfg.Strict:
 		return errs.Errorf(codes.FailedPrecondition,
 			"the module cannot be limited to workloads, because the events of its WebAssembly program name no process").
-			WithHint("declare them with TRIVET_GUEST_EVENT and a field of type trivet_pid or trivet_cgroup, or let the module record the whole machine")
+			WithHint("declare them with TRIVET_GUEST_EVENT and a field of type trivet_pid or trivet_cgroup, " +
+				"or let the module record the whole machine")
 	}
 	return nil
 }

@@ -77,6 +77,15 @@ func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 	}
 }
 
+// openInto stores the handle that open returns for fd, unless that fails.
+func openInto[T any](to *atomic.Pointer[T], open func(fd int) (*T, error), fd int) error {
+	handle, err := open(fd)
+	if err == nil {
+		to.Store(handle)
+	}
+	return err
+}
+
 // handle performs a call and takes ownership of fd.
 func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, error) {
 	var req call
@@ -92,15 +101,9 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		b.counter.Store(&counter)
 		return nil, err
 	case opMarks:
-		var marks *ebpf.Marks
-		if marks, err = ebpf.OpenMarks(fd); err == nil {
-			b.marks.Store(marks)
-		}
+		err = openInto(&b.marks, ebpf.OpenMarks, fd)
 	case opSkips:
-		var skips *ebpf.Skips
-		if skips, err = ebpf.OpenSkips(fd); err == nil {
-			b.skips.Store(skips)
-		}
+		err = openInto(&b.skips, ebpf.OpenSkips, fd)
 	case opUprobe:
 		p := uprobe.NewProbe(b.manifest, b.manifest.Programs[req.Program])
 		if b.checking {

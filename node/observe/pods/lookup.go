@@ -56,7 +56,8 @@ func (r *Resolver) Open(m *modbundle.Manifest, scope Scope) (*Lookup, error) {
 	case l.err != nil && (r.sharesKernel() || scope != nil):
 		return nil, errUntracked(l.err)
 	case l.unfiltered && r.cfg.WorkloadsOnly, isAnonymous && scope != nil:
-		return nil, errs.Errorf(codes.FailedPrecondition, "the table %s cannot be limited to workloads, because its rows name no process", m.Name).
+		return nil, errs.Errorf(codes.FailedPrecondition,
+			"the table %s cannot be limited to workloads, because its rows name no process", m.Name).
 			WithHint("add a pid, cgroup or %s column, or let the module record the whole machine", NetworkColumn)
 	}
 	return l, nil

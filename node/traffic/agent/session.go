@@ -86,11 +86,7 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, upstr
 	helpers := panics.Group{Cancel: func() { fail(nil) }}
 	defer helpers.Stop()
 	defer actor.AllowStall(step)()
-	helpers.Go(func() {
-		if err := upstream.WatchDials(ctx, server, id); err != nil {
-			fail(err)
-		}
-	})
+	helpers.Go(func() { fail(upstream.WatchDials(ctx, server, id)) })
 	helpers.Go(func() {
 		for {
 			select {

@@ -172,16 +172,7 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	// The mutex is released for the write, and no request may be admitted behind a last response.
 	c.closing = end != endNotYet
 	var err error
-	c.respondLocked(func() {
-		head := b.rewriteHead(announce)
-		if head != nil {
-			b.in.SkipHead()
-			if _, err = c.out.Write(head); err != nil {
-				return
-			}
-		}
-		err = b.in.CopyMessage(c.out, length)
-	})
+	c.respondLocked(func() { err = b.copyResponse(c.out, length, announce) })
 	switch _, malformed := errors.AsType[*http1.Error](err); {
 	case (malformed || isEOF(err)) && !b.diverted:
 		c.mirrorEndLocked(b, err)
@@ -198,6 +189,17 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 		b.idleSince = time.Now()
 		c.completeLocked()
 	}
+}
+
+// copyResponse writes b.resp and its body of the given length.
+func (b *backend) copyResponse(w io.Writer, length int64, announceClose bool) error {
+	if head := b.rewriteHead(announceClose); head != nil {
+		b.in.SkipHead()
+		if _, err := w.Write(head); err != nil {
+			return err
+		}
+	}
+	return b.in.CopyMessage(w, length)
 }
 
 // rewriteHead returns the head to send instead of that of b.resp, or nil.

@@ -35,7 +35,8 @@ var (
 	RowRoles = []client.Role{client.RoleOperator, client.RoleDebug, client.RoleClient}
 
 	// changingVerbs are the subcommands of admin and module that need the operator role, although some begin with a read.
-	changingVerbs = strings.Fields("add allow create delete deny deploy drain pause push remove restore revoke rollback rotate set transfer undrain unset")
+	changingVerbs = strings.Fields(`add allow create delete deny deploy drain pause push remove restore revoke rollback rotate set
+		transfer undrain unset`)
 
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{

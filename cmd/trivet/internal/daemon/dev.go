@@ -101,7 +101,8 @@ The script sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
 	cmd.Flags().BoolVar(&o.Docker, "docker", false, "Use Docker's containers as the workloads")
 	cmd.PersistentFlags().StringVar(&o.Dir, "dir", "", "State `directory` of a separate cluster")
 	cmd.Flags().IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
-	cmd.Flags().BoolVar(&o.Host, "host", false, "Record all programs on this machine, not only the workloads, and show the kernel's log and the journal")
+	cmd.Flags().BoolVar(&o.Host, "host", false,
+		"Record all programs on this machine, not only the workloads, and show the kernel's log and the journal")
 	cmd.Flags().BoolVar(&o.AllowPrivileged, "allow-privileged", false, "Allow privileged modules, which can change the system")
 	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
 	return cmd

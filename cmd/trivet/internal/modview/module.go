@@ -121,7 +121,8 @@ func ListModules(res *modulev1.ListResponse) []Module {
 	for _, b := range res.GetBundles() {
 		if !slices.ContainsFunc(deployedOnce, func(m Module) bool { return m.Name == b.GetModule() }) {
 			all = append(all, Module{
-				Name: b.GetModule(), State: Pushed, Version: b.GetVersion(), Digest: b.GetDigest(), Nodes: []Instance{}, History: []Release{},
+				Name: b.GetModule(), State: Pushed, Version: b.GetVersion(), Digest: b.GetDigest(),
+				Nodes: []Instance{}, History: []Release{},
 			})
 		}
 	}
