@@ -55,6 +55,7 @@ func visitCommands(cmd *cobra.Command, fn func(*cobra.Command)) {
 func flagSyntax(f *pflag.Flag) string {
 	value, _ := pflag.UnquoteUsage(f)
 	value, _, _ = strings.Cut(value, "[")
+	value = strings.Replace(value, "patterns", "names", 1) // a list of names is also one of patterns
 	return "-" + cmp.Or(f.Shorthand, "-"+f.Name) + " " + value
 }
 

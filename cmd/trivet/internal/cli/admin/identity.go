@@ -118,7 +118,7 @@ To remove the limits, pass only --namespaces '*'.`,
 		}),
 	}
 	cmd.Flags().StringSliceVar(&scope.Namespaces, "namespaces", nil,
-		"Accept the node's pods only in namespaces that match this `list` of patterns")
+		"Accept the node's pods only in namespaces that match these `patterns`")
 	cmd.Flags().StringSliceVar(&scope.Subnets, "subnets", nil, "Accept the node's pods only with addresses in these `CIDRs`")
 	return cmd
 }

@@ -161,7 +161,7 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	flags.Uint32Var(&p.Order, "order", 0, "Evaluation `rank`, lowest first")
 	flags.StringSliceVar(&p.Identities, "identities", nil,
 		"Identity `patterns` to match, as ROLE/NAME, k8s:USER or a SPIFFE URI; * matches any text (default: all)")
-	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Match the namespaces in this `list` of patterns (default: all)")
+	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
 	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
 	flags.StringSliceVar(&allow, "allow", nil, "Allow these `permissions`: "+strings.Join(verbs, ", "))
 	flags.BoolVar(&p.RequireFilter, "require-filter", false, "Require intercepts to filter by header or path")

@@ -29,7 +29,7 @@ type limitFlags struct {
 
 func (l *limitFlags) add(a *cli.App, cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringSliceVar(&l.namespaces, "namespaces", nil, "Record only the namespaces in this `list`; -n names one")
+	f.StringSliceVar(&l.namespaces, "namespaces", nil, "Record only the namespaces with these `names`; -n takes one")
 	f.StringSliceVarP(&l.workloads, "workload", "w", nil, "Record only the workload with this `name` (repeatable)")
 	f.BoolVarP(&l.all, "all-namespaces", "A", false, "Record all processes again, after a deployment with a scope")
 	f.DurationVar(&l.duration, "for", 0, "Stop the module after this duration, or with 0 never")
