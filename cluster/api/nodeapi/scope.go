@@ -25,7 +25,6 @@ func (s *Service) restartOnChange(ctx context.Context, identity string) {
 			return errs.New(codes.Aborted, grants.ReasonChanged, "the restrictions of %s changed", identity).WithHint("reconnect")
 		}
 		if _, isCut := s.cutOff.Load(identity); isCut && s.cfg.Core.Root().WorkloadLimit() != limit {
-			s.cutOff.Delete(identity)
 			return errs.New(codes.Aborted, grants.ReasonChanged, "the limit on workloads changed").WithHint("reconnect")
 		}
 		if _, waits := s.heldBack.Load(identity); waits && s.cfg.IsUpgraded() {
@@ -58,6 +57,7 @@ func (s *Service) applyLimit(node pki.ID, workloads []*nodev1.Workload) []*nodev
 	root := s.cfg.Core.Root()
 	limit := root.WorkloadLimit()
 	if len(workloads) <= limit {
+		s.cutOff.Delete(node.String())
 		return workloads
 	}
 	isStored := map[[2]string]bool{}
