@@ -304,12 +304,12 @@ func testCalls(t *testing.T, module recording) {
 			func(fd int, b []byte) (int, error) { return unix.Write(fd, b[:min(len(b), 20)]) },
 			func(fd int, b []byte) (int, error) { return unix.Read(fd, b[:1]) },
 		},
-		"sendto": {func(fd int, b []byte) (int, error) { return len(b), unix.Send(fd, b, 0) }, receiveWith(0)},
+		"send-to": {func(fd int, b []byte) (int, error) { return len(b), unix.Send(fd, b, 0) }, receiveWith(0)},
 		"peek": {unix.Write, func(fd int, b []byte) (int, error) {
 			_, _ = receiveWith(unix.MSG_PEEK)(fd, b)
 			return unix.Read(fd, b)
 		}},
-		"writev": {
+		"write-vector": {
 			func(fd int, b []byte) (int, error) { return unix.Writev(fd, scatter(b)) },
 			func(fd int, b []byte) (int, error) { return unix.Readv(fd, append(scatter(b), []byte(okResponse))) },
 		},
@@ -317,7 +317,7 @@ func testCalls(t *testing.T, module recording) {
 			func(fd int, b []byte) (int, error) { return unix.Writev(fd, [][]byte{b[:5], nil, b[5:12], b[12:]}) },
 			func(fd int, b []byte) (int, error) { return unix.Readv(fd, [][]byte{b[:1], b[1:], make([]byte, 9)}) },
 		},
-		"pwritev": {
+		"write-at": {
 			func(fd int, b []byte) (int, error) { return unix.Pwritev2(fd, scatter(b), -1, 0) },
 			func(fd int, b []byte) (int, error) { return unix.Preadv2(fd, scatter(b), -1, 0) },
 		},
@@ -328,7 +328,7 @@ func testCalls(t *testing.T, module recording) {
 				return n, err
 			},
 		},
-		"sendmmsg": {moveBatch(unix.SYS_SENDMMSG), moveBatch(unix.SYS_RECVMMSG)},
+		"send-batch": {moveBatch(unix.SYS_SENDMMSG), moveBatch(unix.SYS_RECVMMSG)},
 	}
 	s := newSandbox(t)
 	rows, start := since(t, module), time.Now()
