@@ -190,6 +190,21 @@ func TestSaveRoundTrip(t *testing.T) {
 	}
 }
 
+func TestEnvironmentReachesOnlySectionsThatExist(t *testing.T) {
+	t.Parallel()
+	var f struct {
+		Raft *raftSection `json:"raft"`
+	}
+	environ := []string{"T_RAFT_MULTIPLIER=5"}
+	if err := config.Overlay(&f, "T_", environ); err == nil || f.Raft != nil {
+		t.Errorf("a variable has turned on a section: %+v, %v", f.Raft, err)
+	}
+	f.Raft = new(raftSection)
+	if err := config.Overlay(&f, "T_", environ); err != nil || f.Raft.Multiplier != 5 {
+		t.Errorf("got %+v, %v", f.Raft, err)
+	}
+}
+
 func TestEnvironmentOverridesTheFile(t *testing.T) {
 	t.Parallel()
 	env := map[string]string{

@@ -54,8 +54,9 @@ var serviceLink = regexp.MustCompile(`^\w+_(SERVICE_HOST=|SERVICE_PORT\w*=|PORT=
 func collectVariables(fields map[string]reflect.Value, v reflect.Value, prefix string) {
 	for name, field := range Fields(v.Type()) {
 		variable, target := prefix+upperSnake(name), v.FieldByIndex(field.Index)
-		if field.Type.Kind() == reflect.Struct && !IsUnmarshaler(field.Type) {
-			collectVariables(fields, target, variable+"_")
+		// An optional section counts only if the file has it.
+		if section := reflect.Indirect(target); section.Kind() == reflect.Struct && !IsUnmarshaler(section.Type()) {
+			collectVariables(fields, section, variable+"_")
 		} else {
 			fields[variable] = target
 		}
