@@ -45,7 +45,8 @@ func TestComposeUp(t *testing.T) {
 	c.awaitCLI("now 500", "replay --context developer")
 	c.trivet("module deploy exec-snoop")
 	c.run("/bin/true", "--password=laptop")
-	c.run("docker", "run", "--rm", "--name", "outsider", c.run("docker", "inspect", "--format", "{{.Image}}", c.containerID("cli")), "version")
+	image := c.run("docker", "inspect", "--format", "{{.Image}}", c.containerID("cli")) // it has the label of our project
+	c.run("docker", "run", "--rm", "--name", "outsider", "--label", "com.docker.compose.project=other", image, "version")
 	c.awaitCLI("cli", "sql", "SELECT DISTINCT workload FROM exec_snoop")
 	// A health check comes later than that program, so the node has dealt with it by then.
 	c.awaitCLI("--check", "sql --since "+time.Now().UTC().Format(time.RFC3339Nano), "SELECT arguments FROM exec_snoop WHERE workload = 'node-1'")
