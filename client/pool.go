@@ -234,7 +234,7 @@ func (p *Pool) RunStream(ctx context.Context, fn StreamFunc, onRetry func(error)
 		}
 		return err
 	}, func(conn *serverpool.Conn, err error) {
-		if conn == nil && !isResumable(err) {
+		if conn == nil && !isResumable(err) && !p.isServersClock(err) {
 			stop(err)
 		} else if onRetry != nil {
 			onRetry(err)
@@ -248,6 +248,12 @@ func (p *Pool) RunStream(ctx context.Context, fn StreamFunc, onRetry func(error)
 	default:
 		return err
 	}
+}
+
+// isServersClock reports whether a handshake has failed because of a wrong clock on the servers, which will pass.
+func (p *Pool) isServersClock(err error) bool {
+	reason := errs.Reason(err)
+	return (reason == pki.ReasonNotYetValid || reason == pki.ReasonExpired) && p.source.Credentials().ValidAt(p.source.Now()) == nil
 }
 
 func isResumable(err error) bool {

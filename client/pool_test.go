@@ -276,6 +276,32 @@ func methodNames(desc grpc.ServiceDesc) []string {
 	return out
 }
 
+func TestRunStreamOutlastsWrongClockOfServers(t *testing.T) {
+	t.Parallel()
+	f := fakemanager.New(t, 1)
+	restart := func(skew time.Duration) {
+		f.Servers[0].Kill()
+		f.Servers[0].Skew = skew
+		f.Servers[0].Start()
+	}
+	corrected := false
+	err := dialFake(t, f, fastOptions()).RunStream(t.Context(), func(ctx context.Context, _ grpc.ClientConnInterface) error {
+		if !corrected {
+			restart(24 * time.Hour)
+			<-ctx.Done()
+		}
+		return ctx.Err()
+	}, func(err error) {
+		if errs.Reason(err) == pki.ReasonNotYetValid && !corrected {
+			corrected = true
+			restart(0)
+		}
+	})
+	if err != nil || !corrected {
+		t.Errorf("RunStream() = %v, and the clock was corrected: %t", err, corrected)
+	}
+}
+
 func TestRunStreamResumesUntilFinished(t *testing.T) {
 	t.Parallel()
 	denied := errs.New(codes.PermissionDenied, "DENIED", "denied")

@@ -150,7 +150,12 @@ func (m *Manager) AddServer() {
 // Credentials returns new in-memory credentials for an identity.
 func (m *Manager) Credentials(role pki.Role, name string) *pki.Source {
 	m.t.Helper()
-	creds, err := m.CA.Issue(pki.Template{ID: pki.ID{Cluster: Cluster, Role: role, Name: name}, TTL: time.Hour}, time.Now())
+	return m.issueAt(role, name, time.Now())
+}
+
+func (m *Manager) issueAt(role pki.Role, name string, now time.Time) *pki.Source {
+	m.t.Helper()
+	creds, err := m.CA.Issue(pki.Template{ID: pki.ID{Cluster: Cluster, Role: role, Name: name}, TTL: time.Hour}, now)
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -32,6 +33,8 @@ type Server struct {
 	Address string
 	// Health controls the responses to health checks.
 	Health *health.Server
+	// Skew is added to the time at which the next Start issues the certificate.
+	Skew time.Duration
 
 	m       *Manager
 	dials   []*manager.DialRequest // not yet sent; guarded by m.mu
@@ -56,7 +59,7 @@ func (s *Server) Start() {
 	if addr := ln.Addr().String(); addr != s.Address {
 		s.Address = addr
 	}
-	tlsConfig := pki.ServerConfig(s.m.Credentials(pki.RoleServer, s.Name),
+	tlsConfig := pki.ServerConfig(s.m.issueAt(pki.RoleServer, s.Name, time.Now().Add(s.Skew)),
 		pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleClient, pki.RoleOperator, pki.RoleNode}})
 	killed := make(chan struct{})
 	g := grpc.NewServer(grpc.Creds(relayCredentials{credentials.NewTLS(tlsConfig), s, killed}), grpc.ForceServerCodecV2(upstream.Codec{}),
