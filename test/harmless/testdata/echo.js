@@ -12,9 +12,11 @@ function echo(req, res) {
     if (req.url === '/reset') return req.stream ? req.stream.close(http2.constants.NGHTTP2_HTTP_1_1_REQUIRED) : socket.resetAndDestroy();
     if (req.url === '/close' && !req.stream) return socket.end();
     res.setHeader('Set-Cookie', ['a=1', 'b=2']);
-    res.write(JSON.stringify([socket.remoteAddress, req.method, req.url, req.httpVersion, req.rawHeaders, req.rawTrailers]));
+    // One write, because Node.js joins chunks or not, depending on the timing.
+    const seen = JSON.stringify([socket.remoteAddress, req.method, req.url, req.httpVersion, req.rawHeaders, req.rawTrailers]);
+    res.write(seen + (req.url === '/large' ? 'x'.repeat(300000) : ''));
     res.addTrailers({Sum: sum.digest('hex')});
-    res.end(req.url === '/large' ? 'x'.repeat(300000) : '');
+    res.end();
   });
 }
 
