@@ -1,10 +1,13 @@
 package requestpages
 
 import (
+	"cmp"
 	"context"
 	"embed"
 	"errors"
+	"fmt"
 	"html/template"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -106,7 +109,7 @@ func exportHAR(r *console.Request, h *inspector.History) (console.File, error) {
 		if err := errors.Join(append(h.Errors, err)...); err != nil {
 			return console.File{}, err
 		}
-		until, err := strconv.ParseInt(r.Param("until"), 10, 64)
+		until, err := strconv.ParseInt(cmp.Or(r.Param("until"), fmt.Sprint(int64(math.MaxInt64))), 10, 64)
 		if err != nil {
 			return console.File{}, render.Usagef("invalid time %q", r.Param("until"))
 		}
