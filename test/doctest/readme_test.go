@@ -55,7 +55,7 @@ func TestREADMEOnOwnPrograms(t *testing.T) {
 	u.runOnce("! "+diff, "the one from before your change", named, "<b>4 USD</b>", "10 of 10 requests failed")
 	u.runOnce("! trivet replay ~/clicked.har --diff", "<b>4 USD</b>")
 	u.runOnce("! trivet replay --diff", "GET /clicked", "<b>4 USD</b>") // the console has caught the last request
-	u.runOnce(console + "/requests/replay -d ref=$(trivet replay --list | awk '/price.0/ && !n++ { print $1 }')")
+	u.runOnce(console + "/requests/replay -d to=api:5000 -d ref=$(trivet replay --list | awk '/price.0/ && !n++ { print $1 }')")
 	u.runOnce("trivet replay --list | tail -n 1", "/price/0", " 200 ")
 
 	// A second build agrees with the original, which has reloaded.

@@ -101,7 +101,8 @@ func TestRun(t *testing.T) {
 		{"Secret", "cat /etc/shop/key", "s3cret", ""},
 		{"API server", `curl -ksS https://kubernetes.default.svc/livez/ping ` +
 			`-H "Authorization: Bearer $(cat /var/run/secrets/kubernetes.io/serviceaccount/token)" -o /dev/null`, "", ""},
-		{"foreign name", "curl -s api." + foreign.name + " || echo $?", "6", "--clusterrole trivet-connect"},
+		{"foreign name", "curl -s api." + foreign.name + " || echo $?", "6", "try api." + foreign.name + ".svc"},
+		{"foreign Service", "curl -s api." + foreign.name + ".svc || echo $?", "6", "--clusterrole trivet-connect"},
 		{"foreign address", "curl -s " + foreignURL + " || echo $?", "7", "are not allowed"},
 		{"foreign reverse name", "getent hosts " + strings.TrimSuffix(strings.TrimPrefix(foreignURL, "http://"), ":80") + " || echo $?", "2", ""},
 	} {
