@@ -162,7 +162,11 @@ func (r *run) expireCertificate(dir string, ago time.Duration) action {
 			return err
 		}
 		r.logf("  let the certificate of %s expire %s ago", old.ID.Name, ago)
-		expired, err := ca.Issue(pki.Template{ID: old.ID}, time.Now().Add(-ago-pki.DefaultTTL(old.ID.Role)))
+		template := pki.Template{ID: old.ID}
+		if old.ID.Role.IsUser() {
+			template.Cutoff = new(pki.Generation(old.Leaf())) // or it would seem older than the latest repair, and be revoked
+		}
+		expired, err := ca.Issue(template, time.Now().Add(-ago-pki.DefaultTTL(old.ID.Role)))
 		if err != nil {
 			return err
 		}
