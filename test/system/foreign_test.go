@@ -89,7 +89,10 @@ func TestForeignProcesses(t *testing.T) {
 	wait.Until(t, "the container has a row", func() bool {
 		return strings.Contains(c.MustRun(t, "sql", "SELECT command FROM counts WHERE node = 'container'").Out, "uname")
 	})
-	wantContains(t, "status", c.MustRun(t, "module", "status", "counts").Err, "counts on node container: rows discarded because")
+	const unames = "SELECT count(DISTINCT pid) AS n FROM counts WHERE node = 'container' AND command = 'uname'"
+	if n := harness.JSON[struct{ N int }](t, c.MustRun(t, "sql", "-o", "jsonl", unames)).N; n != 1 {
+		t.Errorf("the container's guest has counted %d processes, want its own one", n)
+	}
 
 	// The servers' traffic does not even leave the kernel.
 	out, err := exec.CommandContext(t.Context(), contained, "module", "run", "requests", "--for", "1s").CombinedOutput()

@@ -183,7 +183,7 @@ func startYear(t *testing.T, exe string, serversHoldRoot bool) *year {
 	requireNoError(t, client.NewFile(env.ContextFile).Save())
 	y.AddContext(t, harness.OperatorContext, y.CredentialsDir(provision.OperatorDir, "olga"))
 	y.MustRun(t, "admin", "policy", "set", "all", "--identities", "spiffe://dev/*/*", "--allow", "steal,connect,env")
-	y.MustRun(t, "login", "--token", y.createToken(t, "client", "dana"), "--name", "dana", "--server", env.Addresses[0], "--context", "dana")
+	y.logIn(t)
 	// This hour passes on a timer, which the date does not move.
 	y.MustRun(t, "admin", "set", settings.KeyNodeExpiry, "1s")
 	y.StartAppAndNode(t)
@@ -281,6 +281,11 @@ func (y *year) listNodes(t *testing.T) map[string]bool {
 		connected[node.Name] = node.Connected
 	}
 	return connected
+}
+
+func (y *year) logIn(t *testing.T) {
+	t.Helper()
+	y.MustRun(t, "login", "--token", y.createToken(t, "client", "dana"), "--name", "dana", "--server", y.Dev.Addresses[0], "--context", "dana")
 }
 
 func (y *year) intercept(t *testing.T) {
@@ -454,5 +459,6 @@ func (y *year) restoreLastBackup(t *testing.T) {
 		return nil
 	})
 	y.MustRun(t, "module", "rollback", yearModule)
+	y.logIn(t) // new servers trust no earlier user
 	y.intercept(t)
 }
