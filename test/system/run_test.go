@@ -153,7 +153,7 @@ func TestRun(t *testing.T) {
 		expect(t, "curl -s web:8080/name db.data.svc", harness.Result{Code: 6, Out: "web", Err: "db.data.svc was not found"})
 		expect(t, "curl -s "+end.V4.String(), harness.Result{Code: 7, Err: "are not allowed"})
 		expect(t, "curl -s 203.0.113.1", harness.Result{Code: 7, Err: "podEgress"}, "--also-proxy", "203.0.113.0/24")
-		expect(t, "curl -s db.data", harness.Result{Code: 6, Err: "--namespaces data --allow connect"})
+		expect(t, "curl -s db.data.svc", harness.Result{Code: 6, Err: "--namespaces data --allow connect"})
 		c.MustRun(t, "admin", "policy", "set", "dev", "--allow", "env")
 		expect(t, "echo started", harness.Result{Code: render.ExitDenied, Err: `does not allow "connect"`})
 		if audit := c.AuditLog(t); !strings.Contains(audit, "data/db") || !strings.Contains(audit, "OUTBOUND_NOT_ALLOWED") {
