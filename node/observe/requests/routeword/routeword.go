@@ -23,8 +23,8 @@ var terms string
 
 const (
 	// minUnlisted is the length from which a word is known by its letters, of which every three in a row
-	// must occur in some listed word. That keeps many words of other languages, and one random word in 5,000.
-	minUnlisted = 12
+	// must occur minTriples times in the list. That keeps many words of other languages, and one random word in 5,000.
+	minUnlisted, minTriples = 12, 6
 	// minCompound is the length from which two words may be joined. Shorter random letters too often form two.
 	minCompound = 7
 	// maxAbbreviation is the length of the one unknown part that a segment may have. It is too short for a secret.
@@ -38,8 +38,8 @@ var numbered = regexp.MustCompile(`^([vV]\d\d?((alpha|beta)\d)?|\d\d?)$`)
 var endings = []string{"s", "ed", "er", "z"}
 
 type vocabulary struct {
-	words   []string // sorted
-	triples [26][26][26]bool
+	words   []string           // sorted
+	triples [26][26][26]uint16 // how often each occurs
 }
 
 var load = sync.OnceValue(func() *vocabulary {
@@ -47,7 +47,7 @@ var load = sync.OnceValue(func() *vocabulary {
 	slices.Sort(v.words)
 	for _, w := range v.words {
 		for ; len(w) >= 3; w = w[1:] {
-			v.triples[w[0]-'a'][w[1]-'a'][w[2]-'a'] = true
+			v.triples[w[0]-'a'][w[1]-'a'][w[2]-'a']++
 		}
 	}
 	return v
@@ -128,7 +128,7 @@ func (v *vocabulary) isListed(w []byte) bool {
 
 func (v *vocabulary) hasKnownTriples(w []byte) bool {
 	for ; len(w) >= 3; w = w[1:] {
-		if !v.triples[w[0]-'a'][w[1]-'a'][w[2]-'a'] {
+		if v.triples[w[0]-'a'][w[1]-'a'][w[2]-'a'] < minTriples {
 			return false
 		}
 	}

@@ -17,12 +17,12 @@ func routeOf(path string) string {
 func TestRandomTokensAreDropped(t *testing.T) {
 	const digits, small, capital = "0123456789", "abcdefghijklmnopqrstuvwxyz", "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
 	const tokens, allowed = 10_000, 10 // one in 1,000
-	random := rand.New(rand.NewPCG(1, 2))
 	for name, alphabet := range map[string]string{
 		"base62": digits + small + capital, "base64url": digits + small + capital + "-_", "base36": digits + small, "hex": digits + "abcdef",
 		"base32": capital + "234567", "small letters": small, "capitals": capital, "letters": small + capital,
 	} {
-		for _, length := range []int{8, 9, 10, 12, 16, 32} {
+		random := rand.New(rand.NewPCG(1, 2))
+		for _, length := range []int{8, 9, 10, 12, 13, 16, 32} {
 			kept, token := 0, make([]byte, length)
 			for range tokens {
 				for i := range token {
