@@ -16,6 +16,10 @@ type application struct {
 	workloads []workload
 	// load is the steady traffic. It starts when the workloads are ready.
 	load workload
+	// workers names the other workloads that print their results as the load does.
+	workers []string
+	// changes are made in turn, again and again, during the healthy phase.
+	changes []step
 }
 
 // A workload is a Deployment, and a Service if it has a port. See testdata/namespace.yaml.tmpl.
@@ -23,12 +27,21 @@ type workload struct {
 	Name     string
 	Port     int
 	Replicas int
-	// Script runs in a container that has this machine's /usr, and in /apps what apps.sh installs.
+	// Script runs in a container that has this machine's /usr, in /apps what apps.sh installs,
+	// and in /programs those of testdata.
 	Script string
 	// CPU is the request and Memory the limit, if they are not the default.
 	CPU, Memory string
 	// Beside names a workload whose node this one must share.
 	Beside string
+	// Sidecar is the script of a second container.
+	Sidecar string
+	// Drains makes a pod serve until its Service has dropped it, and lets it finish its requests.
+	Drains bool
+	// Schedule makes the workload a CronJob.
+	Schedule string
+	// Manifest has further objects.
+	Manifest string
 }
 
 //go:embed testdata/pages.txt
@@ -65,9 +78,8 @@ var applications = []application{
 		name: "redmine", // in Ruby
 		workloads: []workload{
 			nginx(`proxy_pass http://redmine:3000;`),
-			{Name: "redmine", Port: 3000, Replicas: 1, Script: `
+			{Name: "redmine", Port: 3000, Replicas: 1, Script: waitFor("postgres", 5432) + `
 				cp -r /apps/redmine /tmp && cd /tmp/redmine
-				until true </dev/tcp/postgres/5432; do sleep 1; done
 				export RAILS_ENV=production SECRET_KEY_BASE=test PGHOST=postgres PGUSER=postgres LANG=C.UTF-8
 				exec bundle exec puma --threads 5:5 --port 3000`},
 			postgres,
@@ -101,22 +113,15 @@ var applications = []application{
 	{
 		name: "blog", // PostGraphile, in JavaScript
 		workloads: []workload{
-			{Name: "graphql", Port: 5000, Replicas: 1, Memory: "200Mi", Script: `
-				until true </dev/tcp/postgres/5432; do sleep 1; done
-				exec node /apps/node_modules/postgraphile/cli.js --connection postgres://postgres@postgres/blog --host 0.0.0.0 --disable-query-log`},
+			{Name: "graphql", Port: 5000, Replicas: 1, Memory: "200Mi", Script: postgraphile("postgres")},
 			postgres,
 		},
-		load: client("load", 1, 2, slices.Concat(
-			each(`200 http://graphql:5000/graphql {"query":"{postById(id:%s){title body authorByAuthorId{name}}}"}`, count(4)...),
-			each(`200 http://graphql:5000/graphql {"query":"%s"}`,
-				"{allPosts(first:20){nodes{id title}}}", "mutation{createComment(input:{comment:{postId:1}}){comment{id}}}"),
-		)...),
+		load: blogLoad,
 	},
 	{
 		name: "store", // mongo-express, in JavaScript
 		workloads: []workload{
-			{Name: "mongo-express", Port: 8081, Replicas: 1, Script: `
-				until true </dev/tcp/mongodb/27017; do sleep 1; done
+			{Name: "mongo-express", Port: 8081, Replicas: 1, Script: waitFor("mongodb", 27017) + `
 				cd /apps/node_modules/mongo-express
 				NODE_ENV=production VCAP_APP_HOST=0.0.0.0 ME_CONFIG_BASICAUTH_USERNAME= ME_CONFIG_MONGODB_URL=mongodb://mongodb/store exec node app.js`},
 			{Name: "mongodb", Port: 27017, Replicas: 1, Script: `
@@ -139,11 +144,9 @@ var applications = []application{
 	{
 		name: "etcd", // in Go, with gRPC
 		workloads: []workload{
-			{Name: "proxy", Port: 2379, Replicas: 1, Script: `
-				until true </dev/tcp/etcd/2379; do sleep 1; done
+			{Name: "proxy", Port: 2379, Replicas: 1, Script: waitFor("etcd", 2379) + `
 				exec /apps/conda/bin/etcd grpc-proxy start --endpoints etcd:2379 --listen-addr 0.0.0.0:2379 --data-dir /tmp/proxy`},
-			{Name: "etcd", Port: 2379, Replicas: 1, Script: `
-				exec /apps/conda/bin/etcd --data-dir /tmp/etcd --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://etcd:2379`},
+			etcd,
 		},
 		load: client("load", 1, 2, each("200 grpc://proxy:2379/etcdserverpb.KV/%s", "Range a", "Range b", "Range c", "Put a")...),
 	},
@@ -152,6 +155,26 @@ var applications = []application{
 var postgres = workload{Name: "postgres", Port: 5432, Replicas: 1, Script: `
 	cp -a /apps/postgres /tmp
 	exec /usr/bin/setpriv --reuid nobody --regid nogroup --clear-groups "$(readlink /apps/postgres-bin)/postgres" -D /tmp/postgres`}
+
+var etcd = workload{Name: "etcd", Port: 2379, Replicas: 1, Script: `
+	exec /apps/conda/bin/etcd --data-dir /tmp/etcd --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://etcd:2379`}
+
+var blogLoad = client("load", 1, 2, slices.Concat(
+	each(`200 http://graphql:5000/graphql {"query":"{postById(id:%s){title body authorByAuthorId{name}}}"}`, count(4)...),
+	each(`200 http://graphql:5000/graphql {"query":"%s"}`,
+		"{allPosts(first:20){nodes{id title}}}", "mutation{createComment(input:{comment:{postId:1}}){comment{id}}}"),
+)...)
+
+// postgraphile returns a script that serves the blog whose database is at host.
+func postgraphile(host string) string {
+	return waitFor("postgres", 5432) + `
+		exec node /apps/node_modules/postgraphile/cli.js --connection postgres://postgres@` + host + `/blog --host 0.0.0.0 --disable-query-log`
+}
+
+// waitFor returns a line of a script that waits until a Service accepts connections.
+func waitFor(service string, port int) string {
+	return fmt.Sprintf("until true 2>/dev/null </dev/tcp/%s/%d; do sleep 1; done", service, port)
+}
 
 // nginx returns a front proxy with the given directives for all paths.
 func nginx(directives string) workload {

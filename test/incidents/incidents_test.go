@@ -40,19 +40,10 @@ const (
 
 func TestIncidents(t *testing.T) {
 	needs.Proof(t)
-	setUp(t)
+	setUp(t, applications)
 
 	// This phase also gives the workloads a past.
-	t.Run("healthy", func(t *testing.T) {
-		for i, app := range applications {
-			t.Run(app.name, func(t *testing.T) {
-				t.Parallel()
-				// The applications are polled in turn.
-				time.Sleep(healthyPollInterval * time.Duration(i) / time.Duration(len(applications)))
-				checkSilence(t, namespace(app.name))
-			})
-		}
-	})
+	runHealthyPhase(t, applications)
 
 	verdicts := make([]*verdict, len(incidents)) // nil for those that -run leaves out
 	// The applications share this machine's CPUs, so a fault in one would be a second fault in the others.
@@ -125,47 +116,6 @@ func (ns namespace) watch(start time.Time, interval, length time.Duration) []pol
 	return append(polls, ns.top())
 }
 
-func checkSilence(t *testing.T, ns namespace) {
-	start := time.Now()
-	polls := ns.watch(start, healthyPollInterval, *healthyFor)
-	defer func() { ns.save(t, "healthy", start, polls, t.Failed()) }()
-	if a := ns.answers(t, *healthyFor); a.total == 0 || a.failed > 0 {
-		t.Errorf("the application was not healthy: %s %s", a, a.lastFailure)
-	}
-	noisy := 0
-	seen := map[string]bool{}
-	for _, p := range polls {
-		complaints := p.complaints()
-		if len(complaints) > 0 {
-			noisy++
-		}
-		for _, complaint := range complaints {
-			if !seen[complaint] {
-				seen[complaint] = true
-				t.Logf("after %s: %s", p.Start.Sub(start).Round(time.Second), complaint)
-			}
-		}
-	}
-	if noisy > 0 {
-		t.Errorf("%d of %d polls show a cause or a warning", noisy, len(polls))
-	}
-}
-
-// complaints returns all that a healthy application should not get.
-func (p poll) complaints() []string {
-	var all []string
-	for _, c := range p.causes {
-		all = append(all, c.String())
-	}
-	for _, w := range p.warnings {
-		all = append(all, "warning: "+w.Message)
-	}
-	if text := cmp.Or(p.Error, p.Stderr); text != "" {
-		all = append(all, strings.TrimSpace(text))
-	}
-	return all
-}
-
 type verdict struct {
 	// right tells whether top was right at the deadline.
 	right bool
@@ -191,7 +141,7 @@ func (in incident) run(t *testing.T) verdict {
 	in.fault(t, ns)
 	start := time.Now()
 	polls := ns.watch(start, faultPollInterval, deadline)
-	v := verdict{users: ns.answers(t, time.Since(start).Round(time.Second))}
+	v := verdict{users: ns.answers(t, "load", time.Since(start).Round(time.Second))}
 	for _, p := range polls {
 		v.right, v.first = false, cmp.Or(p.Error, "no cause")
 		if len(p.causes) > 0 {
@@ -294,7 +244,7 @@ func (ns namespace) save(t *testing.T, name string, start time.Time, polls []pol
 		})
 	}
 	wg.Wait()
-	outputs["kubernetes"] = []byte(ns.kubectl(t, "get", "pods,replicasets,deployments,services", "-o", "json"))
+	outputs["kubernetes"] = []byte(ns.kubectl(t, "get", "pods,replicasets,deployments,jobs,services", "-o", "json"))
 	for file, out := range outputs {
 		writeFile(t, filepath.Join(dir, file+".json"), out)
 	}

@@ -40,17 +40,17 @@ var (
 
 func TestMain(m *testing.M) {
 	// The parallel subtests only wait.
-	_ = flag.Set("test.parallel", fmt.Sprint(len(applications)))
+	_ = flag.Set("test.parallel", fmt.Sprint(max(len(applications), len(oddSystems))))
 	os.Exit(bintest.Main(m))
 }
 
 // setUp starts the applications and then installs trivet. As in life, the applications'
-// connections are therefore older than trivet.
-func setUp(t *testing.T) {
+// connections are therefore older than trivet. Without TRIVET_KUBE, the cluster ends with the test.
+func setUp(t *testing.T, apps []application) {
 	needs.Machine(t)
-	apps, err := exec.CommandContext(t.Context(), "bash", "apps.sh", "dir").CombinedOutput()
+	installed, err := exec.CommandContext(t.Context(), "bash", "apps.sh", "dir").CombinedOutput()
 	if err != nil {
-		t.Skipf("%s", apps)
+		t.Skipf("%s", installed)
 	}
 	cli = bintest.Build(t, bintest.Program{Package: bintest.Trivet, Static: true})
 	cluster, err = kubetest.Start(t.Context())
@@ -59,7 +59,7 @@ func setUp(t *testing.T) {
 	}
 	must(t, err)
 	t.Cleanup(func() { must(t, cluster.Close()) })
-	startApplications(t, string(bytes.TrimSpace(apps)))
+	startApplications(t, apps, string(bytes.TrimSpace(installed)))
 
 	home = filepath.Join(cluster.Dir, developer)
 	kubeconfig := filepath.Join(home, ".kube/config")
@@ -68,11 +68,11 @@ func setUp(t *testing.T) {
 	}
 	must(t, os.RemoveAll(home))
 	must(t, cluster.Install(t.Context(), cli, "--set", "requests.enabled=true", "--timeout", timeout.String()))
-	config, err := cluster.UserConfig(t.Context(), developer, applications[0].name)
+	config, err := cluster.UserConfig(t.Context(), developer, apps[0].name)
 	must(t, err)
 	writeFile(t, kubeconfig, config)
 	await(t, "the nodes record requests", func() error {
-		out, _, err := namespace(applications[0].name).trivet("sql", "SELECT 'recorded' FROM requests LIMIT 1", "--since", "5s", "-o", "json")
+		out, _, err := namespace(apps[0].name).trivet("sql", "SELECT 'recorded' FROM requests LIMIT 1", "--since", "5s", "-o", "json")
 		if err == nil && !bytes.Contains(out, []byte("recorded")) {
 			return errors.New("no rows")
 		}
@@ -80,30 +80,33 @@ func setUp(t *testing.T) {
 	})
 }
 
-func startApplications(t *testing.T, apps string) {
+func startApplications(t *testing.T, apps []application, installed string) {
 	load := filepath.Join(cluster.Dir, "load")
 	build := exec.CommandContext(t.Context(), "go", "build", "-o", load+"/", "./load")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the load generator: %v\n%s", err, out)
 	}
+	programs, err := filepath.Abs("testdata/programs")
+	must(t, err)
 	manifests := template.Must(template.ParseFiles("testdata/namespace.yaml.tmpl"))
 	apply := func(app application, workloads ...workload) {
 		var manifest bytes.Buffer
 		must(t, manifests.Execute(&manifest, map[string]any{
-			"Namespace": app.name, "Developer": developer, "Workloads": workloads, "Image": kubetest.Toolbox, "Apps": apps, "Load": load,
+			"Namespace": app.name, "Developer": developer, "Workloads": workloads, "Image": kubetest.Toolbox,
+			"Apps": installed, "Load": load, "Programs": programs,
 		}))
 		_, err := cluster.Kubectl(t.Context(), &manifest, "-n", app.name, "apply", "--validate=false", "-f", "-")
 		must(t, err)
 	}
-	for _, app := range applications {
+	for _, app := range apps {
 		apply(app, app.workloads...)
 	}
-	for _, app := range applications {
+	for _, app := range apps {
 		namespace(app.name).kubectl(t, "rollout", "status", "deployments", waitFlag)
 		apply(app, app.load)
 	}
-	for _, app := range applications {
+	for _, app := range apps {
 		rolledOut("load")(t, namespace(app.name))
 		namespace(app.name).awaitAnswers(t)
 	}
@@ -142,7 +145,7 @@ func (ns namespace) trivet(args ...string) (stdout []byte, stderr string, err er
 	return stdout, messages.String(), err
 }
 
-// answers summarizes what the load generator saw.
+// answers summarizes what the load generator or a worker saw.
 type answers struct {
 	total, failed int
 	slowest       time.Duration
@@ -153,19 +156,18 @@ func (a answers) String() string {
 	return fmt.Sprintf("%d of %d failed, slowest %s", a.failed, a.total, a.slowest.Round(time.Millisecond))
 }
 
-// answers returns the results of the requests that ended in the last period.
-func (ns namespace) answers(t *testing.T, period time.Duration) answers {
+// answers returns the results that a workload has printed in the last period, as ./load prints
+// them. Any other line is a failure.
+func (ns namespace) answers(t *testing.T, workload string, period time.Duration) answers {
 	t.Helper()
 	var a answers
-	for line := range strings.Lines(ns.kubectl(t, "logs", "deploy/load", "--since", period.String())) {
+	for line := range strings.Lines(ns.kubectl(t, "logs", "-l", "app="+workload, "--tail=-1", "--since", period.String())) {
 		var result, latency string
-		_, err := fmt.Sscan(line, &result, &latency)
-		must(t, err)
+		_, _ = fmt.Sscan(line, &result, &latency) // a short line has no latency
 		d, err := time.ParseDuration(latency)
-		must(t, err)
 		a.total++
 		a.slowest = max(a.slowest, d)
-		if result != "ok" {
+		if result != "ok" || err != nil {
 			a.failed++
 			a.lastFailure = line
 		}
@@ -177,7 +179,7 @@ func (ns namespace) answers(t *testing.T, period time.Duration) answers {
 func (ns namespace) awaitAnswers(t *testing.T) {
 	t.Helper()
 	await(t, string(ns)+" answers well", func() error {
-		if a := ns.answers(t, 6*time.Second); a.total < 5 || a.failed > 0 || a.slowest > 3*time.Second {
+		if a := ns.answers(t, "load", 6*time.Second); a.total < 5 || a.failed > 0 || a.slowest > 3*time.Second {
 			return fmt.Errorf("%s %s", a, a.lastFailure)
 		}
 		return nil
