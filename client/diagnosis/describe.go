@@ -199,11 +199,12 @@ func (d *diagnosis) describeHarm(t *trouble) string {
 // describeRequests says what happened to some bad requests of t, as in "POST /order: 20 of 500 failed with
 // HTTP 500". It compares delays with the past of the same routes, and with withPast also failures.
 func (d *diagnosis) describeRequests(t *trouble, bad points, withPast bool) string {
+	bad = bad.outermost()
 	subject := describeRoutes(bad)
 	if !t.isServed() {
 		subject += " to " + d.name(t.peer)
 	}
-	all := d.points[t.link].like(bad)
+	all := d.points[t.link].like(bad).preferLeg(bad[0].series.IsRepeat)
 	during := all.during(t.period).union(bad)
 	var past points
 	if !bad[0].isSetup() {

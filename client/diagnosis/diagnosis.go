@@ -82,7 +82,10 @@ func newDiagnosis(in Input) *diagnosis {
 	d.links = sortLinks(d.points)
 	for _, l := range d.links {
 		ignoreSearches(d.points[l].sorted())
-		d.points[l] = d.discountWaits(l, d.points[l])
+	}
+	empty := d.findEmptyPolls()
+	for _, l := range d.links {
+		d.points[l] = d.discountWaits(l, d.points[l], empty)
 		for _, ps := range groupBy(d.points[l], routeOf) {
 			ps[0].route.limit = findLimit(ps)
 		}

@@ -15,7 +15,7 @@
 // periods in which more requests than before had one status, failed, or were slow. One test decides: the
 // likelihood ratio (G) test of two shares. A change needs a log-likelihood ratio of 12, which chance reaches in
 // one of a million comparisons of independent requests. Requests fail in bursts, so it must also last for 10 s and
-// have four times the earlier odds. The time in which a request waits for work does not count (wait.go).
+// have four times the earlier odds. The time in which a request waits for work does not count (wait.go, poll.go).
 //
 // Where does it begin (where.go, suspect.go)? Bad requests are explained by calls that they made and the good
 // requests of the same route did not, by calls that account for their delay, or by calls that turned bad at the

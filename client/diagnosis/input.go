@@ -44,6 +44,8 @@ type Series struct {
 	Caller Endpoint
 	// Sidecar is set if the calls go to their dependency through a database proxy in their own pod.
 	Sidecar *Sidecar
+	// IsRepeat is set if another container has recorded the same requests where they enter or leave the pod.
+	IsRepeat bool
 }
 
 // A Sidecar is a container that passes on the calls of its pod.
@@ -229,6 +231,11 @@ type Usage struct {
 	Disk               string
 	DiskFree, DiskSize uint64
 	DiskReadOnly       bool
+	// Stopped is set if a signal or the freezer keeps a process from running.
+	Stopped bool
+	// HasInput is set if connections or bytes waited in the container's own sockets, and LacksInput if none did. Neither is set
+	// if that is not known.
+	HasInput, LacksInput bool
 }
 
 // Add extends u by the period that follows it.

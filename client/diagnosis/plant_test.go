@@ -162,7 +162,7 @@ var faultKinds = map[diagnosis.Kind]func(*incident, *planted) bool{
 	},
 	diagnosis.KindFrozen: func(in *incident, p *planted) bool {
 		s := in.inner()
-		in.setUsage(p.window, s.name, diagnosis.Usage{})
+		in.setUsage(p.window, s.name, diagnosis.Usage{Stopped: true})
 		return in.harmAll(p, s, func(h *hop) { h.unread = true })
 	},
 	diagnosis.KindDown: func(in *incident, p *planted) bool {

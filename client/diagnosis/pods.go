@@ -2,6 +2,8 @@ package diagnosis
 
 import (
 	"cmp"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -51,6 +53,44 @@ func (d *diagnosis) containers(w Endpoint, pod string) []*Container {
 	return slicesx.Filter(d.Containers, func(c *Container) bool { return c.Workload == w && (pod == "" || c.Pod == pod) })
 }
 
+// listCarriers returns the containers of w, or of one pod, through which the requests of t pass.
+// If the requests name none of them, it returns all.
+func (d *diagnosis) listCarriers(w Endpoint, pod string, t *trouble) []*Container {
+	hasName := t.hasName()
+	// A container that serves its own pod can be behind any route.
+	names := setOf(d.served(w).where(func(p point) bool { return hasName(p) || p.series.Caller == w }), containerOf)
+	if w == t.self {
+		calls := t.bad
+		if t.class == stopped {
+			calls = d.points[t.link]
+		}
+		maps.Copy(names, setOf(calls, containerOf))
+	}
+	for _, s := range d.Series {
+		if s.Route.Workload == w && s.Sidecar != nil {
+			names[s.Sidecar.Container] = true
+		}
+	}
+	all := d.containers(w, pod)
+	if carriers := slicesx.Filter(all, func(c *Container) bool { return names[c.Name] }); len(carriers) > 0 {
+		return carriers
+	}
+	return all
+}
+
+// isAside reports whether a container has much less traffic than another one of its pod serves, as a shipper of logs does.
+func (d *diagnosis) isAside(c *Container) bool {
+	isOwn := func(p point) bool { return containerOf(p) == c.Name }
+	served := d.served(c.Workload).outermost()
+	own := d.served(c.Workload).where(isOwn).count()
+	for _, l := range d.callsOf(c.Workload) {
+		own += d.points[l].where(func(p point) bool {
+			return isOwn(p) || (p.series.Sidecar != nil && p.series.Sidecar.Container == c.Name)
+		}).count()
+	}
+	return len(d.containers(c.Workload, c.Pod)) > 1 && own < minSeenShare*served.count()
+}
+
 // usage returns the usage of the workload's container that used the most CPU time in p.
 func (d *diagnosis) usage(w Endpoint, p period) (most Usage) {
 	for _, c := range d.containers(w, "") {
@@ -61,17 +101,18 @@ func (d *diagnosis) usage(w Endpoint, p period) (most Usage) {
 	return most
 }
 
-// isStopped reports whether a pod is known to have used no CPU time in p, after its first moments.
-func (d *diagnosis) isStopped(w Endpoint, pod string, p period) (isKnown bool) {
-	for _, c := range d.containers(w, pod) {
-		for _, u := range slicesx.Filter(c.Usage, func(u Usage) bool { return u.Start.After(p.start) && u.End.Before(p.end) }) {
-			if u.CPU > 0 {
-				return false
-			}
-			isKnown = true
-		}
+// usesNoCPU reports whether the containers of a pod that carry the requests of t are known to have used no CPU time during it.
+func (d *diagnosis) usesNoCPU(w Endpoint, pod string, t *trouble) bool {
+	rows := listUsage(d.listCarriers(w, pod, t), t.period)
+	return len(rows) > 0 && !slices.ContainsFunc(rows, func(u Usage) bool { return u.CPU > 0 })
+}
+
+// listUsage returns the usage of some containers that lies wholly inside p.
+func listUsage(containers []*Container, p period) (rows []Usage) {
+	for _, c := range containers {
+		rows = append(rows, slicesx.Filter(c.Usage, func(u Usage) bool { return u.Start.After(p.start) && u.End.Before(p.end) })...)
 	}
-	return isKnown
+	return rows
 }
 
 // wasRunning reports whether a pod ran until about t. Outside containers, it assumes so.
@@ -221,20 +262,36 @@ type shortage struct {
 // minLostShare is the part of the requests' delay for which a container must have been kept from running.
 const minLostShare = 0.5
 
+// measureStall returns the pod of w that has delayed t, or "" for any, and the share of its time that it must have lost for that.
+func (d *diagnosis) measureStall(w Endpoint, t *trouble) (pod string, needed float64) {
+	if w != t.self || t.class == stopped {
+		return "", minLostShare // a caller's view has neither the server's pod nor its delay
+	}
+	bad := groupBy(t.bad, podOf)[0]
+	return podOf(bad[0]), minLostShare * t.share(d.stall(t, bad))
+}
+
+// findDoubtOfShortage names a container that has lost enough time to explain t but was not seen to carry its
+// requests, or returns "". It may get them over a Unix socket.
+func (d *diagnosis) findDoubtOfShortage(t *trouble) string {
+	pod, needed := d.measureStall(t.self, t)
+	carriers := d.listCarriers(t.self, pod, t)
+	for _, c := range d.containers(t.self, pod) {
+		lost := max(c.growth(t, Usage.throttledTime), c.growth(t, Usage.waitedTime))
+		if t.isDelayed() && lost >= max(needed, someWaiting) && !slices.Contains(carriers, c) {
+			return fmt.Sprintf("its container %s has become short of CPU time, but was not seen to serve these requests", c.Name)
+		}
+	}
+	return ""
+}
+
 // findShortage returns a container of w whose lost time has grown enough to explain t, and that passes a check, or nil.
 func (d *diagnosis) findShortage(w Endpoint, t *trouble, lost func(Usage) time.Duration, check func(*Container) bool) *shortage {
 	if !t.isDelayed() {
 		return nil
 	}
-	// A caller's view has neither the server's pod nor its delay.
-	var pod string
-	needed := minLostShare
-	if w == t.self && t.class != stopped {
-		bad := groupBy(t.bad, podOf)[0]
-		pod = podOf(bad[0])
-		needed *= t.share(d.stall(t, bad))
-	}
-	for _, c := range d.containers(w, pod) {
+	pod, needed := d.measureStall(w, t)
+	for _, c := range d.listCarriers(w, pod, t) {
 		if c.growth(t, lost) < needed || !check(c) {
 			continue
 		}

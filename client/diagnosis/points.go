@@ -167,6 +167,19 @@ func (ps points) like(others points) points {
 	return ps.where(func(p point) bool { return slices.Contains(routes, p.route) })
 }
 
+// outermost returns each request once, as a proxy in front of its program has recorded it if there is one.
+func (ps points) outermost() points { return ps.preferLeg(false) }
+
+// innermost returns each request once, as its program has recorded it.
+func (ps points) innermost() points { return ps.preferLeg(true) }
+
+func (ps points) preferLeg(isRepeat bool) points {
+	if some := ps.where(func(p point) bool { return p.series.IsRepeat == isRepeat }); len(some) > 0 {
+		return some
+	}
+	return ps
+}
+
 // count returns the number of requests.
 func (ps points) count() (n float64) {
 	for _, p := range ps {
@@ -221,6 +234,8 @@ func (ps points) period() period {
 func routeOf(p point) *route { return p.route }
 func podOf(p point) string   { return p.series.Pod }
 func nameOf(p point) string  { return p.route.Name }
+
+func containerOf(p point) string { return p.series.Container }
 
 func addressOf(p point) netip.AddrPort { return p.series.Peer }
 

@@ -2,7 +2,6 @@ package diagnosis
 
 import (
 	"slices"
-	"time"
 
 	"trivet/internal/slicesx"
 )
@@ -32,14 +31,8 @@ func (d *diagnosis) isMeshed(w Endpoint) bool {
 	return d.hasSidecar(w) || slices.ContainsFunc(d.ProxyCalls, func(s *Series) bool { return s.Route.Dependency == w })
 }
 
-// findWithheld checks whether a pod that has read nothing since a time got nothing from its proxy until another.
-func (d *diagnosis) findWithheld(w Endpoint, pod string, lastRead, until time.Time) *finding {
-	handovers := d.listHandovers(w, pod).until(until)
-	isUnread := func(p point) bool { return p.First.After(lastRead) && (!p.isAnswered() || p.Max >= slowSetup) }
-	if len(handovers) == 0 || handovers.any(isUnread) {
-		return nil
-	}
-	proxy := handovers[len(handovers)-1].series
+// newWithheld returns the finding for a pod that no longer gets requests from its proxy.
+func (d *diagnosis) newWithheld(w Endpoint, pod string, proxy *Series) *finding {
 	f := newFinding(KindUnreachable, w, "the requests do not reach %s", d.name(w))
 	f.Pod = pod
 	f.addEvidence("the proxy in %s has stopped passing them on", describeContainer(proxy.Pod, proxy.Container))

@@ -88,3 +88,70 @@ var _ = addCases("proxies", map[string]testCase{
 		want:  []string{"unreachable: api's calls to db wait in its sidecar pooler"}, has: "-c pooler",
 	},
 })
+
+// addFrontProxy puts nginx in front of the program in the pods of api.
+func (s *shop) addFrontProxy() {
+	s.api.sidecars = []string{"nginx"}
+	s.edits = append(s.edits, func() {
+		for _, r := range s.rows {
+			if workloadOf(r.pod) != "api" || r.side != "server" {
+				continue
+			}
+			entry := *r
+			entry.container, entry.queued = "nginx", 0
+			r.peer, r.address = "api", netip.MustParseAddrPort("127.0.0.1:8081")
+			call := *r
+			call.container, call.side, call.queued = "nginx", "client", 0
+			s.rows = append(s.rows, &entry, &call)
+		}
+	})
+}
+
+// refundEverySecond adds a route of api that has had 30 recent requests, and 270 before.
+func (s *shop) refundEverySecond() {
+	refund := s.api.addRoute("PUT", "/refund")
+	s.cache.protocol = "redis"
+	s.every(time.Second, func(at time.Time, _ int) { s.send(refund, at, "", 1) })
+}
+
+var _ = addCases("front proxy", map[string]testCase{
+	"errors count once": {
+		plant: func(s *shop) { s.addFrontProxy(); s.when("api", "PUT", status("500")); s.refundEverySecond() },
+		want:  []string{"errors: api fails PUT /refund with HTTP 500"}, has: "30 of 30 failed with HTTP 500, and 0 of 270 before",
+	},
+	"slow requests count once": {
+		plant: func(s *shop) { s.addFrontProxy(); s.when("api", "PUT", delay(400*ms)); s.refundEverySecond() },
+		want:  []string{"slow: api has become slow in PUT /refund"}, has: "30 of 30 took",
+	},
+	"a slow statement behind it": {
+		plant: func(s *shop) { s.addFrontProxy(); s.when("db", "SELECT", delay(900*ms)) },
+		want:  []string{"slow: db has become slow in api's SELECT"},
+	},
+	"a refused statement behind it": {
+		plant: func(s *shop) { s.addFrontProxy(); s.when("db", "INSERT", status("42P01")) },
+		want:  []string{"statement: db refuses api's INSERT (undefined table)"},
+	},
+	"requests queue up behind it": {
+		plant: func(s *shop) {
+			s.addFrontProxy()
+			s.when("api", "", func(h *hop) { h.queued, h.work = time.Second, 200*ms })
+		},
+		want: []string{"saturated: all workers of api are busy, so requests queue up"},
+	},
+	"the program behind it is throttled": {
+		plant: func(s *shop) {
+			s.addFrontProxy()
+			s.when("api", "", delay(300*ms))
+			s.setUsage(s.recent, "api", throttled)
+		},
+		want: []string{"throttled: api is throttled by its CPU limit"}, lacks: "nginx",
+	},
+	"it is throttled": {
+		plant: func(s *shop) {
+			s.addFrontProxy()
+			s.when("api", "", delay(300*ms))
+			s.setUsage(s.recent, "nginx", throttled)
+		},
+		want: []string{"throttled: api is throttled by its CPU limit"}, has: "container nginx",
+	},
+})

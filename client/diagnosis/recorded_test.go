@@ -65,6 +65,29 @@ func TestRecordings(t *testing.T) {
 	}
 }
 
+// The recordings of stopped databases are older than the column stopped. With it, their cause is known.
+func TestRecordingsOfStoppedProcesses(t *testing.T) {
+	for _, name := range []string{"blog-frozen-after-throttling", "blog-frozen-database", "store-frozen-database", "store-frozen-with-few-waits"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := readRecording(t, filepath.Join("testdata", name+".json.gz"))
+			culprit, table := strings.TrimPrefix(r.Want, "frozen "), r.Tables["requests_pods"]
+			columns := blocktest.ParseColumns(table.Schema)
+			for _, rows := range table.Rows {
+				for i, row := range rows {
+					isStopped := row[columns.Index("workload")] == culprit && row[columns.Index("cpu")] == 0.0
+					rows[i] = append(row, map[bool]float64{true: 1}[isStopped])
+				}
+			}
+			table.Schema += " stopped:bool"
+			r.Tables["requests_pods"] = table
+			if causes := r.diagnose(t); len(causes) == 0 || formatCause(causes[0]) != "frozen: "+culprit+" has stopped answering" {
+				t.Errorf("want a frozen %s, got\n%s", culprit, formatCauses(causes))
+			}
+		})
+	}
+}
+
 func readRecording(t *testing.T, file string) (r recording) {
 	f, err := os.Open(file)
 	if err != nil {

@@ -41,6 +41,12 @@ type contrast struct{ requests, calls *trouble }
 
 // findSuspect returns the calls that best explain the trouble of their workload.
 func (d *diagnosis) findSuspect(t *trouble, visited []*trouble) suspect {
+	// The calls are those of the program, and not of a proxy in front of it.
+	if inner := t.bad.innermost(); len(inner) < len(t.bad) && inner.count() >= minSeenShare*t.bad.count() {
+		program := *t
+		program.bad = inner
+		t = &program
+	}
 	best := d.findBestCalls(t, visited)
 	// Where one fault has taken over from another, the rest of the trouble began when the first calls ended.
 	for _, c := range d.badCalls(t) {
@@ -59,7 +65,9 @@ func (d *diagnosis) findBestCalls(t *trouble, visited []*trouble) (best suspect)
 		}
 		for _, c := range d.listCandidates(t, l) {
 			endedEarly := t.end.Sub(c.end) > aftermath && d.hasEnded(c)
-			if c.gap(t.period) > onset || endedEarly {
+			// The call by which a proxy passes a request to its program is that request.
+			isSame := t.bad[0].series.IsRepeat && c.bad[0].series.IsRepeat
+			if c.gap(t.period) > onset || endedEarly || isSame {
 				continue
 			}
 			if s := d.judge(t, c); cmp.Or(cmp.Compare(s.grounds, best.grounds), cmp.Compare(s.strength, best.strength)) > 0 {
@@ -219,11 +227,11 @@ func countExamples(requests points, c *trouble) (n tally) {
 func (d *diagnosis) compareExamples(t, c *trouble) (bad, good tally) {
 	count := func(ps points) tally { return countExamples(ps, c) }
 	isBad := t.isBad()
-	others := d.comparable(t).where(func(p point) bool { return p.isAnswered() && !p.isSlow() && !isBad(p) })
+	others := d.comparable(t).innermost().where(func(p point) bool { return p.isAnswered() && !p.isSlow() && !isBad(p) })
 	// Good requests from before the calls turned bad prove nothing, if there are later ones.
 	good = count(others.where(func(p point) bool { return p.First.After(c.start) && p.Last.Before(latest(c.end, t.end)) }))
 	if good.all < few {
 		good = count(others.before(t.end))
 	}
-	return count(t.bad), good
+	return count(t.bad.innermost()), good
 }

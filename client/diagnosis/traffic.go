@@ -39,11 +39,12 @@ func (d *diagnosis) rates(l link, began time.Time, p period) rateChange {
 	if healthy < minHealthyPast {
 		return rateChange{}
 	}
-	before := d.points[l].during(earlier)
+	all := d.points[l].outermost()
+	before := all.during(earlier)
 	for _, t := range slicesx.Filter(d.troubles[served], isNewSymptom) {
 		before = before.where(func(at point) bool { return at.isOutside(t.period) })
 	}
-	return rateChange{before: before.count() / healthy.Seconds(), now: d.points[l].during(p).count() / max(p.length(), step).Seconds()}
+	return rateChange{before: before.count() / healthy.Seconds(), now: all.during(p).count() / max(p.length(), step).Seconds()}
 }
 
 // load compares the requests that a workload has served during t with those before.

@@ -14,8 +14,6 @@ import (
 // on which callers wait, and takes the time out of their requests before any rule sees them.
 
 var (
-	// blockingReads are the commands of Redis that wait for another client to write.
-	blockingReads = []string{"BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZMPOP", "BZPOPMAX", "BZPOPMIN", "XREAD", "XREADGROUP"}
 	// waitingMethod matches the usual names of gRPC's long polls and streams.
 	waitingMethod = regexp.MustCompile(`/(Watch|Poll|LongPoll|Listen|Subscribe|Stream|Streaming)([A-Z]\w*)?$`)
 	// waitingSegments are the usual ends of such paths in HTTP, but an ordinary page can have them too.
@@ -31,7 +29,7 @@ const (
 
 // WaitsForWork reports whether the name of the route shows that its requests last until there is something to deliver.
 func (r Route) WaitsForWork() bool {
-	return (r.Protocol == "redis" && slices.Contains(blockingReads, r.Operation)) ||
+	return (r.Protocol == "redis" && requestcount.IsBlockingRead(r.Operation) && r.Name != requestcount.Nonblocking) ||
 		(r.Protocol == "grpc" && waitingMethod.MatchString(r.Name))
 }
 
@@ -87,13 +85,14 @@ func (d *diagnosis) isHeldByCall(p point) bool {
 }
 
 // discountWaits returns the points of a link without the time that they have waited for work. What
-// lay unread stays a delay, and a wait that fails stays as it is.
-func (d *diagnosis) discountWaits(l link, all points) points {
+// lay unread stays a delay, and a wait that fails stays as it is. empty has the waits on other routes.
+func (d *diagnosis) discountWaits(l link, all points, empty map[*requestcount.Cell]bool) points {
 	for _, ps := range groupBy(all, routeOf) {
 		ps[0].route.isWait = d.areWaits(ps)
 	}
-	isWait := func(p point) bool { return p.route.isWait && (p.isAnswered() || p.isWaiting()) }
+	isWait := func(p point) bool { return empty[p.Cell] || (p.route.isWait && (p.isAnswered() || p.isWaiting())) }
 	d.waits[l] = slices.Clone(all.where(isWait))
+	all = slices.DeleteFunc(all, func(p point) bool { return isWait(p) && p.isWaiting() })
 	for i, p := range all {
 		if isWait(p) {
 			queued := p.Queued / time.Duration(p.Requests)
@@ -103,12 +102,17 @@ func (d *diagnosis) discountWaits(l link, all points) points {
 			all[i].Cell = c
 		}
 	}
-	return slices.DeleteFunc(all, func(p point) bool { return isWait(p) && p.isWaiting() })
+	return all
 }
 
 // waitingShare returns the mean number of waits for work that were in progress on a link in p.
 func (d *diagnosis) waitingShare(l link, p period) float64 {
-	return p.share(d.waits[l].during(p).sum(point.took))
+	var waited time.Duration
+	for _, w := range d.waits[l].until(p.end) {
+		// A wait can have begun long before.
+		waited += scale(w.took(), w.span().share(max(w.span().overlap(p), 0)))
+	}
+	return p.share(waited)
 }
 
 // minIdleShare is the part of its time for which a workload without work waits for some.

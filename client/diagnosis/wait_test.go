@@ -3,6 +3,9 @@ package diagnosis_test
 import (
 	"testing"
 	"time"
+
+	"trivet/client/diagnosis"
+	"trivet/rowset/requestcount"
 )
 
 // addWorker adds a worker that takes jobs from a queue. It has a backlog until the last 100 s, and
@@ -58,7 +61,8 @@ var _ = addCases("waits", map[string]testCase{
 				at = at.Add(took + 200*ms)
 			}
 		},
-		want: []string{"blocked: store hangs on GET /blob"},
+		// A poll whose timeout is a minute would have the same rows.
+		want: []string{"blocked: store hangs on GET /blob (not known)"},
 	},
 	"good answers after the timeout of a call": {
 		plant: func(s *shop) {
@@ -87,6 +91,80 @@ var _ = addCases("waits", map[string]testCase{
 		},
 		want: []string{"slow: api has become slow in POST /order (not known)"}, has: "what others send through queue",
 	},
+	"a plain 200 after a short timeout": {plant: func(s *shop) { s.addWorker("http", "GET", "/jobs/next", 2*time.Second, "") }},
+	"a fetch from Kafka, with heartbeats": {plant: func(s *shop) {
+		s.addWorker("unknown", "", "", 500*ms, "")
+		s.every(3*time.Second, func(at time.Time, _ int) { s.send(s.services["queue"].routes[0], at, "worker-v1-0", 1) })
+	}},
+	"late answers in an unknown protocol, which may be errors": {
+		plant: func(s *shop) { s.recent.from = s.ago(100 * time.Second); s.addWorker("unknown", "", "", 500*ms, "") },
+		want:  []string{"slow: queue has become slow in unnamed requests (not known)"}, has: "long polls",
+	},
+	"a poller whose work is not recorded": {
+		plant: func(s *shop) {
+			s.recent.from = s.ago(100 * time.Second)
+			s.change(s.always, "db", func(h *hop) { h.skipped = h.from == "worker" })
+			s.addWorker("http", "GET", "/jobs/next", 2*time.Second, "")
+		},
+		want: []string{"slow: queue has become slow in GET /jobs/next (not known)"}, has: "long polls",
+	},
+	"polls through a gateway": {
+		plant: func(s *shop) {
+			s.addService("worker", "", 1)
+			next := s.addService("queue", "http", 1).addRoute("GET", "/jobs/next")
+			next = s.addService("gateway", "http", 1).addRoute("GET", "/jobs/next", next)
+			s.when("queue", "", delay(2*time.Second))
+			for at := s.start; at.Before(s.now); at = at.Add(100 * ms) {
+				took, _ := s.send(next, at, "worker-v1-0", 1)
+				at = at.Add(took)
+			}
+		},
+		want: []string{"slow: queue has become slow in GET /jobs/next (not known)"}, has: "long polls",
+	},
+	"a poll before its first timeout": {
+		plant: func(s *shop) {
+			s.recent.from = s.ago(100 * time.Second)
+			s.addWorker("http", "POST", "/", 2*time.Minute, "")
+			s.setUsage(s.recent, "queue", diagnosis.Usage{LacksInput: true})
+		},
+		want: []string{"blocked: queue hangs on POST / (not known)"}, has: "long polls",
+	},
+	"a stopped queue": {
+		plant: func(s *shop) {
+			s.recent.from = s.ago(100 * time.Second)
+			s.addWorker("http", "POST", "/", 2*time.Minute, "")
+			s.setUsage(s.recent, "queue", diagnosis.Usage{Stopped: true})
+		},
+		want: []string{"frozen: queue has stopped answering"},
+	},
+	"a hang that holds up the requests of its caller": {
+		plant: func(s *shop) {
+			s.addDependency("store", "http", 1, "GET", "/blob")
+			s.when("store", "", delay(time.Hour))
+		},
+		want: []string{"blocked: store hangs on GET /blob"},
+	},
+	"BRPOP without a timeout": {plant: func(s *shop) { s.addWorker("redis", "BRPOP", "", forever, "") }},
+	"a slow queue that still has work": {
+		plant: func(s *shop) {
+			s.addService("worker", "", 1)
+			next, done := s.addService("queue", "http", 1).addRoute("GET", "/jobs/next"), s.db.addRoute("UPDATE", "UPDATE jobs SET done = ?")
+			s.when("queue", "", delay(time.Second))
+			for at := s.start; at.Before(s.now); at = at.Add(100 * ms) {
+				took, _ := s.send(next, at, "worker-v1-0", 1)
+				at = at.Add(took)
+				s.send(done, at, "worker-v1-0", 1)
+			}
+		},
+		want: []string{"slow: queue has become slow in GET /jobs/next"},
+	},
+	"a slow XREAD without BLOCK": {
+		plant: func(s *shop) {
+			s.addDependency("queue", "redis", 1, "XREAD", requestcount.Nonblocking)
+			s.when("queue", "", delay(time.Second))
+		},
+		want: []string{"slow: queue has become slow in api's XREAD"},
+	},
 })
 
 func TestWaitsAreNoLatency(t *testing.T) {
@@ -99,6 +177,19 @@ func TestWaitsAreNoLatency(t *testing.T) {
 	for _, w := range report.Workloads {
 		if w.Name() == "worker" && (w.Calls.Requests == 0 || w.Calls.Max >= time.Second) {
 			t.Errorf("the worker's %d calls took up to %s", w.Calls.Requests, w.Calls.Max)
+		}
+	}
+}
+
+func TestWaitsInProgressAreNotListed(t *testing.T) {
+	for name, plant := range map[string]func(*shop){
+		"BRPOP":  func(s *shop) { s.addWorker("redis", "BRPOP", "", forever, "") },
+		"a poll": func(s *shop) { s.addWorker("http", "GET", "/jobs/next", 7*time.Second, "") },
+	} {
+		s := newShop()
+		plant(s)
+		if report, _ := s.watch(t)(s.now); len(report.Observations)+len(report.Causes) > 0 {
+			t.Errorf("%s: got %v and\n%s", name, report.Observations, formatCauses(report.Causes))
 		}
 	}
 }

@@ -95,7 +95,7 @@ func (d *diagnosis) findDoubt(t *trouble) string {
 			return fmt.Sprintf("its calls to %s are in trouble too, but nothing connects the two", d.name(c.peer))
 		}
 	}
-	return cmp.Or(d.findUnreadCalls(t), d.findDoubtOfWaits(t), d.findDoubtWithoutPast(t))
+	return cmp.Or(d.findUnreadCalls(t), d.findDoubtOfWaits(t), d.findDoubtOfShortage(t), d.findDoubtWithoutPast(t))
 }
 
 // findDoubtWithoutPast says why a delay that has no baseline need not begin at its workload, or returns "".

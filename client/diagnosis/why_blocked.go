@@ -38,7 +38,7 @@ func (d *diagnosis) findBlocked(w Endpoint, t *trouble) *finding {
 	if !endTogether || computes || t.bad.percentile(1) < least {
 		return nil
 	}
-	f := &finding{Cause: Cause{Kind: KindBlocked, Workload: w}, isCatchable: true}
+	f := &finding{Cause: Cause{Kind: KindBlocked, Workload: w, Unknown: d.findDoubtOfPolls(t)}, isCatchable: true}
 	if holder := d.findLockHolder(w, t); holder != nil {
 		f.addEvidence("just before, %s ran: %s", d.name(w), holder.Title())
 	}

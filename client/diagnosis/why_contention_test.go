@@ -26,4 +26,12 @@ var _ = addCases(diagnosis.KindContention, map[string]testCase{
 		},
 		want: []string{"contention: node n1 is so busy that its pods wait for a CPU (not known)"},
 	},
+	"a container that serves nothing waits for a CPU while a statement is slow": {
+		plant: func(s *shop) {
+			s.api.sidecars = []string{"logs"}
+			s.setUsage(s.recent, "logs", diagnosis.Usage{CPU: 50 * ms, CPUWait: 4 * time.Second})
+			s.when("db", "SELECT", delay(400*ms))
+		},
+		want: []string{"slow: db has become slow in api's SELECT"},
+	},
 })

@@ -2,9 +2,9 @@ package diagnosis
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"time"
-
-	"trivet/internal/slicesx"
 )
 
 // KindFrozen names a workload that runs, but reads no requests.
@@ -16,6 +16,8 @@ var frozenRule = &rule{
 	inServer: (*diagnosis).findFrozenServer,
 }
 
+const lostOrUnread = "the requests may be lost on the way, or lie unread in its sockets"
+
 // findFrozenEnd checks whether calls wait because the process at one of their ends does not run.
 func (d *diagnosis) findFrozenEnd(t *trouble) *finding {
 	if d.hasNoPodToCall(t) {
@@ -24,12 +26,8 @@ func (d *diagnosis) findFrozenEnd(t *trouble) *finding {
 	server := d.server(t)
 	// The answer may lie unread in the socket of a caller that is itself frozen.
 	caller := podOf(t.bad[0])
-	serverRuns := d.usage(server, t.widen(-step)).CPU > 0 && !d.connectsFail(t)
-	// A caller that only waits uses no CPU time either, so a server that is recorded must have answered.
-	_, seen := d.listBothEnds(t.link, t.bad)
-	wasAnswered := !d.isRecorded(server) || seen.during(t.period).any(point.isAnswered)
-	if t.bad.mostly(point.isWaiting) && serverRuns && wasAnswered && d.isStopped(t.self, caller, t.period) {
-		return d.newFrozen(t.self, caller, t)
+	if t.bad.mostly(point.isWaiting) && d.hasStoppedProcess(t.self, caller, t) {
+		return d.newFrozen(t.self, caller, t, "its process is stopped")
 	}
 	if f := d.findSilentPods(server, t); f != nil {
 		return f
@@ -38,7 +36,7 @@ func (d *diagnosis) findFrozenEnd(t *trouble) *finding {
 		return nil
 	}
 	f := newFinding(KindFrozen, t.peer, "%s does not answer %s", d.name(t.peer), d.name(t.self))
-	f.Unknown = "the requests may be lost on the way, or lie unread in its sockets"
+	f.Unknown = lostOrUnread
 	f.isPlain = true
 	return f
 }
@@ -76,12 +74,17 @@ func (d *diagnosis) findSilentPods(w Endpoint, t *trouble) *finding {
 	if len(silent) == 0 {
 		return nil
 	}
-	f := d.newFrozen(w, silent[0], t)
-	// One pod that has left requests unread shows that the mesh works.
-	isWithheld := func(pod string) bool { return d.findWithheld(w, pod, d.lastRead(w, pod, t), inner.end) != nil }
-	if !t.isServed() && len(slicesx.Filter(silent, isWithheld)) == len(silent) {
-		f = d.findWithheld(w, silent[0], d.lastRead(w, silent[0], t), inner.end)
+	var found []*finding
+	for _, pod := range silent {
+		if f := d.explainSilence(w, pod, t, inner.end); f != nil {
+			found = append(found, f)
+		}
 	}
+	if len(found) == 0 {
+		return nil
+	}
+	// One pod that has left requests unread shows that the way to the workload works.
+	f := slices.MinFunc(found, compareFindings)
 	switch {
 	case len(silent) > 1:
 		f.Pod = ""
@@ -89,10 +92,58 @@ func (d *diagnosis) findSilentPods(w Endpoint, t *trouble) *finding {
 		f.Summary = fmt.Sprintf("the requests do not reach one pod of %s: %s", d.name(w), f.Pod)
 	case othersRead:
 		f.Kind = KindReplica
-		f.Summary = fmt.Sprintf("one pod of %s has stopped answering: %s", d.name(w), f.Pod)
+		f.Summary = fmt.Sprintf("one pod of %s%s: %s", d.name(w), strings.TrimPrefix(f.Summary, d.name(w)), f.Pod)
 		f.addEvidence("the other pods go on answering")
 	}
 	return f
+}
+
+// explainSilence says why a pod has read no request from the start of t until a time. A pod that gets
+// no requests looks the same as a frozen one, so each needs evidence. The result is nil if the silence tells nothing.
+func (d *diagnosis) explainSilence(w Endpoint, pod string, t *trouble, until time.Time) *finding {
+	rows, lastRead := listUsage(d.listCarriers(w, pod, t), t.period), d.lastRead(w, pod, t)
+	own := d.served(w).during(t.widen(slack)).where(func(p point) bool { return podOf(p) == pod })
+	wasReadLate := func(p point) bool {
+		return p.First.Before(until) && isReadDuring(period{until, d.End})(p) && p.isQueued()
+	}
+	lacksInput := len(rows) > 0 && !slices.ContainsFunc(rows, func(u Usage) bool { return !u.LacksInput })
+	switch {
+	case d.hasStoppedProcess(w, pod, t):
+		return d.newFrozen(w, pod, t, "its process is stopped")
+	case slices.ContainsFunc(rows, func(u Usage) bool { return u.HasInput }), own.any(wasReadLate):
+		return d.newFrozen(w, pod, t, "requests have reached its sockets, and lay there unread")
+	case own.any(t.isBad()) && (lacksInput || d.findDoubtOfPolls(t) != ""):
+		return nil // it holds the requests that it has read, and may have got no others
+	case own.any(t.isBad()):
+		return d.newFrozen(w, pod, t, "it has not finished the last requests that it read")
+	}
+	if handovers := d.listHandovers(w, pod).until(until); len(handovers) > 0 {
+		if handovers.any(func(p point) bool { return p.First.After(lastRead) && (!p.isAnswered() || p.Max >= slowSetup) }) {
+			return d.newFrozen(w, pod, t, "its proxy has passed requests on to it")
+		}
+		return d.newWithheld(w, pod, handovers[len(handovers)-1].series)
+	}
+	// A turn of an unknown protocol may have been read without a trace, and the datagrams of DNS are not counted.
+	isTraceable := !t.isServed() && !t.route().Opaque() && !t.bad.any(point.isLookup)
+	if isTraceable && lacksInput {
+		f := newFinding(KindUnreachable, w, "the requests do not reach %s", d.name(w))
+		f.Pod = pod
+		f.addEvidence("its process is not stopped, and no connection or request waits in its sockets")
+		if d.Namespace != "" {
+			f.Next = []Command{{Args: []string{"trivet", "top", "--all-namespaces"}}} // a node's proxy is in another one
+		}
+		return f
+	}
+	f := newFinding(KindFrozen, w, "%s reads no requests", d.name(w))
+	f.Pod, f.notBefore, f.Unknown = pod, latest(t.began, lastRead), lostOrUnread
+	f.addEvidence("it is running, but has read none for %s", FormatLatency(t.end.Sub(f.notBefore)))
+	d.suggestKubectl(f, "describe", "pod", pod)
+	return f
+}
+
+// hasStoppedProcess reports whether a signal or the freezer has stopped a process that the requests of t need.
+func (d *diagnosis) hasStoppedProcess(w Endpoint, pod string, t *trouble) bool {
+	return slices.ContainsFunc(listUsage(d.listCarriers(w, pod, t), t.period), func(u Usage) bool { return u.Stopped })
 }
 
 // listSilentPods returns the running pods of w that have read no request in inner, a part of t, and for which
@@ -109,7 +160,7 @@ func (d *diagnosis) listSilentPods(w Endpoint, t *trouble, inner period, othersR
 			continue
 		}
 		// A pod that gets no requests because of the network is silent too, but its process still runs.
-		isStuck := d.isStopped(w, pod, t.period) && !t.bad.mostly(point.isConnect)
+		isStuck := d.usesNoCPU(w, pod, t) && !t.bad.mostly(point.isConnect)
 		if isStuck || (othersRead && !d.connectsFail(t)) {
 			silent = append(silent, pod)
 		}
@@ -135,14 +186,12 @@ func (d *diagnosis) lastRead(w Endpoint, pod string, t *trouble) (last time.Time
 	return last
 }
 
-func (d *diagnosis) newFrozen(w Endpoint, pod string, t *trouble) *finding {
+func (d *diagnosis) newFrozen(w Endpoint, pod string, t *trouble, proof string) *finding {
 	f := newFinding(KindFrozen, w, "%s has stopped answering", d.name(w))
 	f.Pod = pod
 	f.notBefore = latest(t.began, d.lastRead(w, pod, t))
 	f.addEvidence("it is running, but has read no request for %s", FormatLatency(t.end.Sub(f.notBefore)))
-	if d.isStopped(w, pod, t.period) {
-		f.addEvidence("it has used no CPU time, so its process is stopped or nothing reaches it")
-	}
+	f.addEvidence("%s", proof)
 	d.suggestKubectl(f, "describe", "pod", pod)
 	return f
 }

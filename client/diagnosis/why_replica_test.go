@@ -6,9 +6,20 @@ var _ = addCases(diagnosis.KindReplica, map[string]testCase{
 	"a frozen replica": {
 		plant: func(s *shop) {
 			s.when("api", "", func(h *hop) { h.unread = h.pod == "api-v1-1" })
-			s.setUsage(s.recent, "api-v1-1", diagnosis.Usage{})
+			s.setUsage(s.recent, "api-v1-1", diagnosis.Usage{Stopped: true})
 		},
 		want: []string{"replica: one pod of api has stopped answering: api-v1-1"},
+	},
+	"a replica on a node whose proxy is stopped": {
+		plant: func(s *shop) {
+			s.when("api", "", func(h *hop) { h.unread = h.pod == "api-v1-1" })
+			s.setUsage(s.recent, "api-v1-1", diagnosis.Usage{LacksInput: true})
+		},
+		want: []string{"unreachable: the requests do not reach one pod of api: api-v1-1"},
+	},
+	"a silent replica that uses CPU time": {
+		plant: func(s *shop) { s.when("api", "", func(h *hop) { h.unread = h.pod == "api-v1-1" }) },
+		want:  []string{"replica: one pod of api reads no requests: api-v1-1 (not known)"},
 	},
 	"a closed port in one pod": {
 		plant: func(s *shop) {

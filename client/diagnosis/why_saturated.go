@@ -40,10 +40,16 @@ func (d *diagnosis) findQueue(w Endpoint, t *trouble) (q queue, ok bool) {
 		return q, false
 	}
 	// All routes of a pod share its workers, but only their own wait can have delayed these requests.
-	pods := setOf(t.bad, podOf)
-	q.served = d.served(w).during(t.period).where(func(p point) bool { return pods[podOf(p)] })
-	q.queued = q.served.like(t.bad).where(point.isQueued)
-	return q, ratio(q.queued.sum(point.queued), d.delay(t, t.bad.where(point.hasEnded))) >= minQueuedShare
+	// A proxy in front of the program has workers of its own.
+	for _, bad := range []points{t.bad.innermost(), t.bad.outermost()} {
+		pods := setOf(bad, podOf)
+		q.served = d.served(w).during(t.period).preferLeg(bad[0].series.IsRepeat).where(func(p point) bool { return pods[podOf(p)] })
+		q.queued = q.served.like(bad).where(point.isQueued)
+		if ratio(q.queued.sum(point.queued), d.delay(t, bad.where(point.hasEnded))) >= minQueuedShare {
+			return q, true
+		}
+	}
+	return q, false
 }
 
 func (d *diagnosis) findSaturation(w Endpoint, t *trouble) *finding {

@@ -36,6 +36,7 @@ func (d *diagnosis) findSlowness(w Endpoint, t *trouble) *finding {
 		return nil
 	}
 	f := newPlainFinding(KindSlow, w)
+	f.Unknown = d.findDoubtOfPolls(t)
 	d.describeLoad(f, t)
 	return f
 }

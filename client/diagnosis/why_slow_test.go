@@ -39,6 +39,23 @@ var _ = addCases(diagnosis.KindSlow, map[string]testCase{
 		},
 		want: []string{"slow: web has become slow in GET /report"}, lacks: "network",
 	},
+	"two slow routes, of which the slower one had most earlier requests": {
+		plant: func(s *shop) {
+			s.addService("cron", "", 1)
+			store := s.addService("store", "http", 1)
+			export, get := store.addRoute("GET", "/export"), store.addRoute("GET", "/blob")
+			export.work, export.spread = 900*ms, 0.01
+			s.when("store", "", func(h *hop) { h.work = 4*h.work + 300*ms })
+			s.every(200*ms, func(at time.Time, n int) {
+				common, rare := export, get
+				if s.recent.has(at) {
+					common, rare = get, export
+				}
+				s.send([]*route{rare, common, common, common}[n%4], at, "cron-v1-0", 1)
+			})
+		},
+		want: []string{"slow: store has become slow in 2 routes"}, has: `2 routes to store: \d+ of \d+ took about 3\d\dms}`,
+	},
 	"a stall in some requests that then succeed": {
 		plant: func(s *shop) { s.when("api", "GET", s.sometimes(0.5, delay(12*time.Second))) },
 		want:  []string{"slow: api has become slow in GET /items"},

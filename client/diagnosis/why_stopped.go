@@ -41,6 +41,9 @@ func (d *diagnosis) findStoppedCalls(l link, known []*finding) *finding {
 	if f == nil {
 		f = newFinding(KindStopped, l.self, "%s has stopped calling %s", d.name(l.self), d.name(l.peer))
 		f.Unknown = "it runs, and none of its calls fails or waits"
+		if slices.ContainsFunc(d.callsOf(l.self), func(c link) bool { return len(d.waits[c]) > 0 }) {
+			f.Unknown = "it runs, and may be waiting for work" // older nodes do not list blocking reads in progress
+		}
 		d.suggestKubectl(f, "logs", podOf(earlier[len(earlier)-1]))
 	}
 	sent := d.rates(l, t.began, t.period)

@@ -49,7 +49,7 @@ func (d *diagnosis) findHeavyThrottling(c *Container) *finding {
 	p, _ := d.findLatest(c, func(u Usage) bool {
 		return u.throttledShare() >= heavyThrottling && u.share(Usage.throttledTime) >= minThrottledTime
 	})
-	if !p.end.Equal(d.End) || p.length() < warmUp {
+	if !p.end.Equal(d.End) || p.length() < warmUp || d.isAside(c) {
 		return nil
 	}
 	f := d.newThrottled(c, p.start, p.widen(-time.Nanosecond)) // without the row that ends at its start

@@ -50,4 +50,39 @@ var _ = addCases(diagnosis.KindUnreachable, map[string]testCase{
 		plant: func(s *shop) { s.when("db", "", func(h *hop) { h.lag += 300 * ms }) },
 		want:  []string{"unreachable: the network between api and db is slow"}, lacks: "trivet",
 	},
+	"a sidecar is no other caller": {
+		plant: func(s *shop) {
+			// Its requests bear the name of their own pod, and all come from web.
+			s.editServed(func(r *row) { r.peer = "api" })
+			s.when("api", "GET", func(h *hop) { h.unread = true })
+		},
+		want: []string{"frozen: api does not answer web (not known)"}, lacks: "other callers",
+	},
+	"one caller's requests are lost": {
+		plant: func(s *shop) {
+			s.addService("cron", "", 1)
+			s.when("api", "", func(h *hop) { h.unread = h.from == "web" })
+			s.every(200*ms, func(at time.Time, _ int) { s.send(s.api.routes[1], at, "cron-v1-0", 1) })
+		},
+		want: []string{"unreachable: web's requests do not reach api"}, has: "answers its other callers",
+	},
+	"a delay of one pod's packets, and a Service with two workloads": {
+		plant: func(s *shop) {
+			// The canary has warmed up meanwhile, which must not offset the delay on the way to the Service.
+			s.addService("canary", "http", 1).behind = "api"
+			s.api.pods = s.api.pods[:1]
+			s.change(s.always, "api", s.sometimes(0.3, func(h *hop) {
+				h.pod, h.route = "canary-v1-0", &route{server: s.api, verb: h.verb}
+				if !s.recent.has(h.at) {
+					h.work += 3 * time.Second
+				}
+			}))
+			s.faults = append(s.faults, func(h *hop) {
+				if s.recent.has(h.at) && (h.from == "api" || h.pod == "api-v1-0") {
+					h.lag += 200 * ms
+				}
+			})
+		},
+		want: []string{"unreachable: the network of pod api-v1-0 is slow"}, has: "all 3 of its links",
+	},
 })

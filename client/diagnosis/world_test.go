@@ -47,10 +47,14 @@ type service struct {
 	address        netip.AddrPort
 	// target is the port to which its Service sends, if that is not the right one.
 	target string
+	// behind is the Service that selects it, if that is not its own.
+	behind string
 	// restarted is when its pods got new processes, if they did.
 	restarted time.Time
 	// isMeshed is set if its program gets all requests from a sidecar.
 	isMeshed bool
+	// sidecars are the containers of its pods beside the program's, which has no name. States select them by name, as they do pods.
+	sidecars []string
 	routes   []*route
 	pods     []*pod
 }
@@ -268,7 +272,7 @@ func (w *world) poll(r *route, fromPod string, pollers int, busy func(time.Time)
 }
 
 var usageColumns = blocktest.ParseColumns("time:time namespace:text workload:text pod:text duration:duration cpu:duration cpu_wait:duration " +
-	"periods:uint throttled_periods:uint oom_kills:uint disk:text disk_free:uint disk_size:uint tcp_sockets:uint")
+	"periods:uint throttled_periods:uint oom_kills:uint disk:text disk_free:uint disk_size:uint tcp_sockets:uint container:text unread:uint stopped:bool")
 
 // watch returns a function that reports on the world. Its times must not decrease.
 func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, int) {
@@ -277,13 +281,10 @@ func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, i
 	for at := w.start.Add(3 * time.Second); at.Before(w.now); at = at.Add(5 * time.Second) {
 		for _, s := range w.services {
 			for _, p := range s.podsAt(at) {
-				u := diagnosis.Usage{CPU: 30 * ms, CPUWait: 5 * ms, DiskFree: 1 << 29}
-				for _, state := range w.states {
-					state(p.GetName(), at, &u)
+				for _, container := range append([]string{""}, s.sidecars...) {
+					usage.Len++
+					usage.Data = append(usage.Data, w.measure(p.GetName(), container, at)...)
 				}
-				usage.Len++
-				usage.Data = append(usage.Data, blocktest.NewBlock(usageColumns, at, "shop", s.name, p.GetName(), int(5*time.Second), int(u.CPU),
-					int(u.CPUWait), u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30, u.Sockets).Data...)
 			}
 		}
 	}
@@ -292,6 +293,22 @@ func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, i
 		w.rows = n.record(w.rows, now)
 		return summarize(t, []*node{n}, "shop", w.list(now), w.start, now)
 	}
+}
+
+// measure returns a container's row of requests_pods.
+func (w *world) measure(pod, container string, at time.Time) []byte {
+	u := diagnosis.Usage{CPU: 30 * ms, CPUWait: 5 * ms, DiskFree: 1 << 29}
+	for _, state := range w.states {
+		state(cmp.Or(container, pod), at, &u)
+	}
+	var unread any
+	if u.HasInput {
+		unread = 100
+	} else if u.LacksInput {
+		unread = 0
+	}
+	return blocktest.NewBlock(usageColumns, at, "shop", workloadOf(pod), pod, int(5*time.Second), int(u.CPU),
+		int(u.CPUWait), u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30, u.Sockets, container, unread, map[bool]int{true: 1}[u.Stopped]).Data
 }
 
 func (w *world) diagnose(t testing.TB) []diagnosis.Cause {
@@ -304,7 +321,7 @@ func (w *world) list(now time.Time) *operatorv1.ListWorkloadsResponse {
 	for _, s := range w.services {
 		entry := &operatorv1.Workload{Namespace: "shop", Name: s.name, Kind: "Deployment", Ports: []*operatorv1.Port{{Port: 8080}}}
 		if !slices.ContainsFunc(w.orphans, func(o *operatorv1.Service) bool { return o.GetName() == s.name }) {
-			entry.ServicePorts = []*operatorv1.ServicePort{{Service: s.name, Port: 80, Target: cmp.Or(s.target, "8080")}}
+			entry.ServicePorts = []*operatorv1.ServicePort{{Service: cmp.Or(s.behind, s.name), Port: 80, Target: cmp.Or(s.target, "8080")}}
 		}
 		for _, p := range s.pods {
 			if now.After(p.GetCreated().AsTime()) && (now.Before(p.gone) || p.GetState() != "ready") {

@@ -41,7 +41,7 @@ columns:
   - {name: protocol, type: "text[16]", description: "http, http2, grpc, fastcgi, postgres, mysql, redis or dns; tcp for a connect that failed or was slow; tls or unknown for a turn of any other protocol"}
   - {name: tls, type: bool, description: The request was read inside TLS}
   - {name: operation, type: "text[256]", description: "Such as GET, SELECT, HGET, AAAA, connect or a gRPC method"}
-  - {name: route, type: "text[1024]", description: "The path with IDs collapsed and without the query, or the DNS name"}
+  - {name: route, type: "text[1024]", description: "The path with IDs collapsed and without the query, the DNS name, or 'without BLOCK' for such an XREAD"}
   - {name: statement, type: "text[4096]", description: SQL without literals and comments}
   - {name: status, type: "text[64]", description: "Such as 200, UNAVAILABLE, 23505, NXDOMAIN or ECONNREFUSED; for undecoded traffic, the reason"}
   - {name: http_status, type: u16, description: The status of an HTTP or FastCGI response as a number}

@@ -31,7 +31,7 @@ func makeCPUGroup(t *testing.T, percent int) string {
 	return filepath.Join(dir, "cgroup.procs")
 }
 
-// TestPodUsage checks that a developer sees the throttling and the OOM kill of their own workloads.
+// TestPodUsage checks that a developer sees the throttling, the stop and the OOM kill of their own workloads.
 func TestPodUsage(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServers(t)
@@ -48,6 +48,7 @@ func TestPodUsage(t *testing.T) {
 	}
 	launch("shop", "busy", makeCPUGroup(t, 10), "while :; do :; done")
 	launch("shop", "hungry", memory.ProcsFile(), "until [ -e "+trigger+" ]; do sleep 0.1; done; ulimit -v 1000000; exec tail /dev/zero")
+	launch("shop", "halted", makeCPUGroup(t, 10), "kill -STOP $$")
 	shared := makeCPUGroup(t, 10)
 	launch("shop", "left", shared, "exec sleep inf")
 	launch("shop", "right", shared, "exec sleep inf")
@@ -70,9 +71,10 @@ func TestPodUsage(t *testing.T) {
 	operator := func(args ...string) harness.Result { return c.MustRun(t, args...) }
 	developer := func(args ...string) harness.Result { return c.Trivet(t, harness.ClientContext, args...) }
 	const names = "SELECT DISTINCT workload FROM requests_pods ORDER BY 1"
-	await("busy hungry", names, developer)
-	await("busy hungry ledger", names, operator)
+	await("busy halted hungry", names, developer)
+	await("busy halted hungry ledger", names, operator)
 	await("busy 100", "SELECT DISTINCT workload, cpu_limit FROM requests_pods WHERE throttled_periods > 0 AND periods >= throttled_periods", developer)
+	await("halted", "SELECT DISTINCT workload FROM requests_pods WHERE stopped", operator)
 
 	if err := os.WriteFile(trigger, nil, 0o600); err != nil {
 		t.Fatal(err)

@@ -160,6 +160,7 @@ func (l *callList) add(b rows.Batch) error {
 		l.countLeg(&k, r.Weight())
 		switch {
 		case k.Served, l.isForeign(r), isEarlier, r.Start().After(l.End), l.catalog.isSidecar(selfOf(&k), k.Container):
+		case awaitsWork(&k): // it has not failed
 		case isTurn && outcome == diagnosis.Undecoded: // bytes in one direction, such as logs
 		case k.Protocol == "dns" && outcome == diagnosis.Succeeded && r.Latency() < requestcount.Noticeable:
 			if len(l.resolved) < maxCalls {

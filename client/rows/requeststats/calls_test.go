@@ -47,6 +47,7 @@ func TestReadCalls(t *testing.T) {
 	add(waits, 1, 1500, row{Protocol: "postgres", Statement: "UPDATE slow", Latency: 1490 * time.Millisecond})
 	add(waits, 1, 1500, row{Protocol: "postgres", Statement: "UPDATE stuck", Latency: 1400 * time.Millisecond})
 	add(waits, 1, 3500, row{Protocol: "postgres", Statement: "UPDATE stuck", Latency: 3400 * time.Millisecond})
+	add(waits, 1, 1500, row{Protocol: "redis", Operation: "BRPOP", Latency: 1400 * time.Millisecond})
 	add(waits, 1, 1500, row{Operation: "GET", Route: "/long-poll", Latency: time.Minute})
 
 	// A gap before the request does not concern it.
@@ -71,8 +72,9 @@ func TestReadCalls(t *testing.T) {
 
 	// A node that has not caught up with the request must not make the list look complete.
 	ended.FallBehind(time.Hour)
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
+	// The node could report a deadline before ctx does.
+	ctx, cancel := context.WithCancel(t.Context())
+	defer time.AfterFunc(300*time.Millisecond, cancel).Stop()
 	if _, err := ReadCalls(ctx, f.reader, served); ctx.Err() == nil || err == nil {
 		t.Error("ReadCalls did not wait for the node")
 	}

@@ -168,8 +168,6 @@ func (n peerNames) complete(k *requestcount.Key, peer Endpoint) Endpoint {
 type series struct {
 	*diagnosis.Series
 	node string
-	// isRepeat is set if another container of the pod has recorded the same requests.
-	isRepeat bool
 }
 
 // peer returns the caller or the dependency.

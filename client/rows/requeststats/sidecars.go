@@ -195,7 +195,7 @@ func (c catalog) joinLegs(all []series) (joined []series) {
 		case isProxied:
 			s.Route.Dependency, s.Sidecar = proxy.server, sidecarOf(s, proxy.container)
 		case !r.isOfProxy(l):
-			s.isRepeat = r.isRepeat(l)
+			s.IsRepeat = r.isRepeat(l)
 		case s.Served:
 			continue
 		default:

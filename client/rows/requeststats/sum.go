@@ -21,11 +21,14 @@ type sum struct {
 }
 
 func (s *sum) add(k *requestcount.Key, c *requestcount.Cell) {
+	if awaitsWork(k) {
+		return
+	}
 	if s.statuses == nil {
 		s.statuses, s.reasons = make(map[string]uint64), make(map[string]uint64)
 	}
 	answered := &s.answered
-	if (diagnosis.Route{Protocol: k.Protocol, Operation: k.Operation, Name: k.Name}).WaitsForWork() {
+	if waitsForWork(k) {
 		answered = &s.waits
 	}
 	switch k.Outcome {
@@ -43,6 +46,13 @@ func (s *sum) add(k *requestcount.Key, c *requestcount.Cell) {
 		answered.Merge(c)
 	}
 }
+
+func waitsForWork(k *requestcount.Key) bool {
+	return diagnosis.Route{Protocol: k.Protocol, Operation: k.Operation, Name: k.Name}.WaitsForWork()
+}
+
+// awaitsWork reports whether k has waits for work that are still in progress.
+func awaitsWork(k *requestcount.Key) bool { return k.Outcome == "waiting" && waitsForWork(k) }
 
 func (s *sum) requests() uint64 { return s.answered.Requests + s.waits.Requests + s.unanswered }
 

@@ -201,7 +201,8 @@ func (w *Window) detailedUsage() time.Duration {
 
 var usageColumns = []string{
 	"time", "namespace", "workload", "pod", "container", "duration", "cpu", "cpu_wait", "periods", "throttled_periods",
-	"cpu_limit", "memory", "memory_limit", "oom_kills", "disk", "disk_free", "disk_size", "disk_read_only", "tcp_sockets", "unaccepted",
+	"cpu_limit", "memory", "memory_limit", "oom_kills", "disk", "disk_free", "disk_size", "disk_read_only", "tcp_sockets",
+	"unaccepted", "unread", "stopped",
 }
 
 // addUsage records rows of the table requests_pods.
@@ -228,7 +229,9 @@ func (w *Window) addUsage(b rows.Batch) {
 			Periods: number("periods"), Throttled: number("throttled_periods"), OOMKills: number("oom_kills"),
 			CPULimit: number("cpu_limit"), Memory: number("memory"), MemoryLimit: number("memory_limit"), Sockets: number("tcp_sockets"),
 			Disk: text("disk"), DiskFree: number("disk_free"), DiskSize: number("disk_size"), DiskReadOnly: number("disk_read_only") != 0,
+			Stopped: number("stopped") != 0, HasInput: number("unaccepted")+number("unread") > 0,
 		}
+		u.LacksInput = value("unread").Valid && !u.HasInput
 		id := containerID{Endpoint{Namespace: text("namespace"), Workload: text("workload")}, text("pod"), text("container")}
 		if n := number("unaccepted"); n > 0 && end.After(w.backlogs[id.workload].At) {
 			w.backlogs[id.workload] = diagnosis.Backlog{Pod: id.pod, Connections: n, At: end}
@@ -329,7 +332,7 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 	// What had requests in the period keeps its line, even if it has none since the trouble began.
 	all = slicesx.Filter(all, func(s series) bool {
 		isRecent := slices.ContainsFunc(s.Cells, func(c *requestcount.Cell) bool { return !c.First.Before(start) })
-		return !s.isRepeat && (isRecent || s.Outcome == "waiting")
+		return !s.IsRepeat && (isRecent || s.Outcome == "waiting")
 	})
 	if w.query.Buckets > 0 {
 		w.addBuckets(r, all, in.Complete)

@@ -150,7 +150,11 @@ func (f *Freezer) Close() error { return f.dir.Close() }
 // IsFrozen reports whether all processes have stopped.
 func (f *Freezer) IsFrozen() (bool, error) {
 	state, err := f.dir.ReadFile(f.files.state)
-	return slices.Contains(strings.Split(string(state), "\n"), f.files.frozen), err
+	return f.files.isFrozen(state), err
+}
+
+func (f freezerFiles) isFrozen(state []byte) bool {
+	return slices.Contains(strings.Split(string(state), "\n"), f.frozen)
 }
 
 // Freeze returns when all processes have stopped. If ctx ends first, it lets them continue.

@@ -34,6 +34,8 @@ type Usage struct {
 	// CPULimit is in millicores, and the others are in bytes. Memory omits inactive file
 	// pages, like the kubelet's working set. A limit is the lower of the container's and the pod's.
 	CPULimit, Memory, MemoryLimit int64
+	// Frozen is set if the freezer has stopped all processes.
+	Frozen bool
 }
 
 // A Quota counts the periods in which a CPU quota was used, and those in which it ran out.
@@ -42,7 +44,7 @@ type Quota struct{ Periods, Throttled int64 }
 // A Meter reads the [Usage] of a container. It holds the container's directory in each hierarchy, or
 // "" where it has none of its own. The zero value has none at all.
 type Meter struct {
-	unified, cpu, cpuacct, memory string
+	unified, cpu, cpuacct, memory, freezer string
 	// InPod applies the limits of the parent cgroup too.
 	InPod bool
 }
@@ -89,6 +91,9 @@ func findMeter(viewer, pid int, choose func(dir string) string) (Meter, error) {
 		groups, err = readCgroups(pid)
 	}
 	m := newMeter(root, groups, choose)
+	if m == (Meter{freezer: m.freezer}) {
+		m = Meter{} // the freezer measures nothing
+	}
 	if HasExited(pid) {
 		return Meter{}, ErrNotInContainer
 	}
@@ -111,7 +116,7 @@ func newMeter(root string, groups []procfs.Cgroup, choose func(dir string) strin
 		}
 		return ""
 	}
-	legacy := map[string]*string{"cpu": &m.cpu, "cpuacct": &m.cpuacct, "memory": &m.memory}
+	legacy := map[string]*string{"cpu": &m.cpu, "cpuacct": &m.cpuacct, "memory": &m.memory, "freezer": &m.freezer}
 	for _, g := range groups {
 		if g.HierarchyID == 0 {
 			m.unified = cmp.Or(locate("unified", g.Path), locate("", g.Path))
@@ -167,6 +172,8 @@ func (m Meter) Read() (Usage, error) {
 	if u.Memory != Unknown {
 		u.Memory = max(u.Memory-max(parseAfter(read(dir, "memory.stat"), inactive), 0), 0)
 	}
+
+	u.Frozen = freezerV1.isFrozen(read(m.freezer, freezerV1.state)) || freezerV2.isFrozen(read(m.unified, freezerV2.state))
 
 	// Checking last also catches a removal between two reads.
 	if err := unix.Access(cmp.Or(m.cpuacct, m.unified, m.cpu, m.memory), unix.F_OK); err != nil {

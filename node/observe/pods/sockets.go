@@ -52,7 +52,7 @@ func countOwnSockets(pid int) int {
 	return countSockets(pid)
 }
 
-func appendSockets(data []byte, n int) []byte {
+func appendCount(data []byte, n int) []byte {
 	if n == unknownSockets {
 		return rowset.AppendNull(data)
 	}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"trivet/internal/sys/cgroup"
 	"trivet/node/observe/pods/tasks"
 	"trivet/node/workload/containerd"
@@ -40,6 +42,8 @@ func UsageColumns(observable bool) rowset.Columns {
 		{Name: "disk_read_only", Type: rowset.Bool},
 		{Name: "tcp_sockets", Type: rowset.Uint},
 		{Name: "unaccepted", Type: rowset.Uint},
+		{Name: "unread", Type: rowset.Uint, Unit: "bytes"},
+		{Name: "stopped", Type: rowset.Bool},
 	}
 	for i := range columns {
 		columns[i].Observable = observable
@@ -229,11 +233,30 @@ func (c *container) update(last *container, rows *rowset.Block) (ok bool) {
 	if isFirst || (last.meter == c.meter && !wasReset(last.usage, c.usage)) {
 		rows.Data = appendUsage(rows.Data, c.read-last.read, last.usage, c.usage)
 		rows.Data = appendDisk(rows.Data, c.disk)
-		rows.Data = appendSockets(rows.Data, countOwnSockets(c.pids[0]))
-		rows.Data = append(rowset.AppendNumber(rows.Data, c.unaccepted), c.values...)
+		rows.Data = appendCount(rows.Data, countOwnSockets(c.pids[0]))
+		rows.Data = rowset.AppendNumber(rows.Data, c.unaccepted)
+		rows.Data = append(c.appendStandstill(rows.Data, last), c.values...)
 		rows.Len++
 	}
 	return true
+}
+
+// appendStandstill appends why c has not run since last. Finding out is costly, so both values are NULL if it has.
+func (c *container) appendStandstill(data []byte, last *container) []byte {
+	if c.usage.CPU != last.usage.CPU {
+		return rowset.AppendNull(rowset.AppendNull(data))
+	}
+	return rowset.AppendBool(appendCount(data, countUnread(c.pids)), c.usage.Frozen || slices.ContainsFunc(c.pids, isStopped))
+}
+
+// isStopped reports whether a signal or a debugger has stopped a process.
+func isStopped(pid int) bool {
+	proc, err := procfs.NewProc(pid)
+	if err != nil {
+		return false
+	}
+	stat, _ := proc.Stat() // a process that has ended has no state
+	return stat.State == "T" || stat.State == "t"
 }
 
 // appendUnmetered appends a row for a program without a cgroup of its own, if there is anything to say.
@@ -245,7 +268,8 @@ func (c *container) appendUnmetered(rows *rowset.Block) {
 	for range rows.Columns.Index("unaccepted") - 1 {
 		rows.Data = rowset.AppendNull(rows.Data)
 	}
-	rows.Data = append(rowset.AppendNumber(rows.Data, c.unaccepted), c.values...)
+	rows.Data = rowset.AppendNumber(rows.Data, c.unaccepted)
+	rows.Data = append(rowset.AppendNull(rowset.AppendNull(rows.Data)), c.values...)
 	rows.Len++
 }
 

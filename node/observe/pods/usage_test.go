@@ -37,7 +37,8 @@ func TestUsageRow(t *testing.T) {
 		CPU: 30, CPUWait: 99, Quotas: [2]cgroup.Quota{{Periods: 55, Throttled: 7}, {Periods: 58, Throttled: 40}}, OOMKills: 2,
 		CPULimit: 200, Memory: 7, MemoryLimit: cgroup.Unknown,
 	}
-	data := rowset.AppendNumber(appendSockets(appendDisk(appendUsage(nil, 50, before, after), nil), 3), 4)
+	data := rowset.AppendNumber(appendCount(appendDisk(appendUsage(nil, 50, before, after), nil), 3), 4)
+	data = (&container{usage: after}).appendStandstill(data, &container{usage: before})
 	b := rowset.Block{Columns: UsageColumns(true), Len: 1, Data: append(data, host.values...)}
 	if err := b.Validate(); err != nil {
 		t.Fatal(err)

@@ -141,6 +141,7 @@ func TestRedisWaiting(t *testing.T) {
 	bothSides(t, func(_ *testing.T, tr *trace) {
 		tr.request(resp("blpop", "jobs", "0") + "PING\r\n")
 		tr.wait(time.Minute)
+		tr.wantWaiting("1 redis BLPOP")
 		tr.response(resp("jobs", "1") + "+PONG\r\n")
 		tr.request(resp("GET", "a"))
 		tr.response(">2\r\n$10\r\ninvalidate\r\n_\r\n|1\r\n+ttl\r\n:1\r\n!10\r\nOOM secret\r\n")
@@ -149,6 +150,19 @@ func TestRedisWaiting(t *testing.T) {
 		tr.response(resp("message", "a", "y"))
 		tr.end()
 		tr.want("redis BLPOP -> ok", "redis PING -> ok", "redis GET -> error OOM", "redis SUBSCRIBE -> ok", "redis PING -> unanswered")
+	})
+}
+
+func TestRedisStreamReads(t *testing.T) {
+	bothSides(t, func(_ *testing.T, tr *trace) {
+		for _, command := range []string{
+			"XREAD COUNT 10 STREAMS jobs 0", "XREAD BLOCK 0 STREAMS jobs $",
+			"XREADGROUP GROUP g c COUNT 1 STREAMS tasks >", "xreadgroup group g c count 1 block 5000 streams tasks >",
+		} {
+			tr.request(resp(strings.Fields(command)...))
+			tr.response("*-1\r\n")
+		}
+		tr.want("redis XREAD without BLOCK -> ok", "redis XREAD -> ok", "redis XREADGROUP without BLOCK -> ok", "redis XREADGROUP -> ok")
 	})
 }
 

@@ -100,6 +100,8 @@ type waitState uint8
 const (
 	// due is listed as waiting while its connection is silent.
 	due waitState = iota
+	// blocking is listed like due, but waits for work, so the requests behind it are not late.
+	blocking
 	// indefinite may take any time without being listed, but must end before the connection does.
 	indefinite
 	// streaming has been answered, and goes on until either side has had enough.

@@ -360,9 +360,13 @@ func (p *pipeline) waiting(since time.Duration, visit func(*exchange)) {
 	if p.blind || p.misled || p.lastResponse > since {
 		return
 	}
-	for i := p.first; i < len(p.queue) && p.queue[i].wait == due; i++ {
-		if x := &p.queue[i]; x.active <= since {
+	for i := p.first; i < len(p.queue) && p.queue[i].wait <= blocking; i++ {
+		x := &p.queue[i]
+		if x.active <= since {
 			visit(x)
+		}
+		if x.wait == blocking {
+			return
 		}
 	}
 }

@@ -7,14 +7,14 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"trivet/rowset/requestcount"
 )
 
 // redisSettleTime is far more than Redis takes for a command that does not block.
 const redisSettleTime = 50 * time.Millisecond
 
 var (
-	// redisBlocking are the commands that may wait for another client.
-	redisBlocking = strings.Fields("BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH BZMPOP BZPOPMAX BZPOPMIN WAIT WAITAOF XREAD XREADGROUP")
 	// redisUnpaired are the commands after which replies no longer follow requests.
 	redisUnpaired = strings.Fields("MONITOR PSYNC REPLCONF SYNC")
 	// redisSubscriptions are confirmed once for each channel, by a message that begins with their name.
@@ -110,8 +110,13 @@ func (c *redisCodec) command(in *input) {
 	if operation == "QUIT" {
 		x.Operation, x.auxiliary = "", true // many clients do not wait for the reply
 	}
-	if slices.Contains(redisBlocking, operation) {
+	switch {
+	case operation == "WAIT", operation == "WAITAOF":
 		x.wait = indefinite
+	case strings.HasPrefix(operation, "XREAD") && s.kind == '*' && s.isIdle() && !s.hasBlock:
+		x.Route = requestcount.Nonblocking
+	case requestcount.IsBlockingRead(operation):
+		x.wait = blocking
 	}
 	if slices.Contains(redisSubscriptions, operation) {
 		x.count, c.subscribed = s.length-1, true

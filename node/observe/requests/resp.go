@@ -28,8 +28,11 @@ type respScanner struct {
 	words   [2]word
 	strings int
 	failure word
-	start   time.Duration
-	size    uint64
+	// option is the latest string that is as long as "BLOCK", and hasBlock is set once one was that word.
+	option   word
+	hasBlock bool
+	start    time.Duration
+	size     uint64
 
 	// values is the number that have yet to begin. Nesting only adds to it.
 	values int
@@ -56,6 +59,7 @@ func (s *respScanner) next(in *input, inline bool) result {
 				s.target = nil
 			}
 			s.bulk, s.size = s.bulk-n, s.size+uint64(n)
+			s.hasBlock = s.hasBlock || (s.target != nil && s.target.is("BLOCK"))
 		} else if r := s.scanLine(in, inline); r != complete {
 			return r
 		}
@@ -135,6 +139,8 @@ func (s *respScanner) startBulk(kind byte, n int) {
 	case s.strings < len(s.words):
 		s.target = &s.words[s.strings]
 		s.strings++
+	case n == len("BLOCK"):
+		s.option.n, s.target = 0, &s.option
 	default:
 		s.target = nil
 	}
