@@ -79,7 +79,9 @@ func (s *sum) stats(period time.Duration) Stats {
 // sortCounts returns the most frequent statuses, and then the rest as one.
 func sortCounts(byStatus map[string]uint64) (counts []Count) {
 	for status, n := range byStatus {
-		counts = append(counts, Count{status, n})
+		if n > 0 { // a series may have no request in the period
+			counts = append(counts, Count{status, n})
+		}
 	}
 	slices.SortFunc(counts, func(a, b Count) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Status, b.Status)) })
 	if len(counts) <= maxStatuses {

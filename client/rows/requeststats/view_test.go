@@ -319,6 +319,17 @@ func TestTablesIncludeTheFirstFailure(t *testing.T) {
 	}
 }
 
+func TestStatusesAreThoseOfThePeriod(t *testing.T) {
+	f := newFleet(t)
+	m, now := f.addNode("a"), time.Now()
+	m.AddRequests(1, row{Time: now.Add(-4 * time.Minute), Workload: "shop/api", Route: "/", Status: "503", Outcome: "error"})
+	addSteady(m, now, 4*time.Minute, time.Minute, row{Workload: "shop/api", Route: "/", Status: "200"})
+	addSteady(m, now, time.Minute, 0, row{Workload: "shop/api", Route: "/", Status: "500", Outcome: "error"})
+	if r := f.read(Query{}); !r.SinceTrouble || len(r.Workloads[0].Served.Statuses) != 1 {
+		t.Errorf("since %s, the statuses are %v, want only 500", r.Start, r.Workloads[0].Served.Statuses)
+	}
+}
+
 func TestRemovedNodes(t *testing.T) {
 	f := newFleet(t)
 	n := rowtest.AddNode(t, f.manager, "a")
