@@ -58,12 +58,13 @@ func (d *diagnosis) describe(f *finding) {
 }
 
 // describeContrast adds what the examples of bad and good requests show, if there is a contrast.
+// An example also has the calls of the requests that overlap it, so the sentence must not say whose a call was.
 func (d *diagnosis) describeContrast(f *finding) {
 	for _, t := range d.recount(f.span, f.contrast.requests) {
 		c, adjectives := f.contrast.calls, []string{failing: "failed", slow: "slow"}
 		if bad, good := d.compareExamples(t, c); bad.all > 0 {
-			f.addEvidence("in a sample, %.0f of %.0f %s requests of %s had a %s call to %s, and %.0f of %.0f good ones",
-				bad.bad, bad.all, adjectives[t.class], d.name(t.self), adjectives[c.class], d.name(c.peer), good.bad, good.all)
+			f.addEvidence("in a sample, a %s call to %s began during %.0f of %.0f %s requests of %s, and during %.0f of %.0f good ones",
+				adjectives[c.class], d.name(c.peer), bad.bad, bad.all, adjectives[t.class], d.name(t.self), good.bad, good.all)
 		}
 	}
 }
@@ -199,13 +200,18 @@ func (d *diagnosis) describeHarm(t *trouble) string {
 // describeRequests says what happened to some bad requests of t, as in "POST /order: 20 of 500 failed with
 // HTTP 500". It compares delays with the past of the same routes, and with withPast also failures.
 func (d *diagnosis) describeRequests(t *trouble, bad points, withPast bool) string {
+	return d.describeAmong(t, bad, d.points[t.link], withPast)
+}
+
+// describeAmong is describeRequests, but counts the bad requests among only some of their link.
+func (d *diagnosis) describeAmong(t *trouble, bad, counted points, withPast bool) string {
 	bad = bad.outermost()
 	subject := describeRoutes(bad)
 	if !t.isServed() {
 		subject += " to " + d.name(t.peer)
 	}
 	all := d.points[t.link].like(bad).preferLeg(bad[0].series.IsRepeat)
-	during := all.during(t.period).union(bad)
+	during := counted.like(bad).preferLeg(bad[0].series.IsRepeat).during(t.period).union(bad)
 	var past points
 	if !bad[0].isSetup() {
 		past = d.past(t.link, all, t.start)
@@ -219,7 +225,7 @@ func (d *diagnosis) describeRequests(t *trouble, bad points, withPast bool) stri
 	}
 	text := fmt.Sprintf("%s: %s %s", subject, describeCount(bad, during.where(point.hasEnded)), outcome)
 	if t.isDelayed() || (withPast && t.lacksStart() && bad.percentile(0.5) >= noticeable) {
-		text += " after " + FormatLatency(bad.percentile(0.5))
+		text += " after " + FormatLatency(bad.typical())
 	}
 	if withPast && t.isNew && len(past) > 0 {
 		statuses := setOf(bad, statusOf)
@@ -230,7 +236,7 @@ func (d *diagnosis) describeRequests(t *trouble, bad points, withPast bool) stri
 }
 
 func describeDelay(bad, during, past points) string {
-	text := fmt.Sprintf("%s took about %s", describeCount(bad, during), FormatLatency(bad.percentile(0.5)))
+	text := fmt.Sprintf("%s took about %s", describeCount(bad, during), FormatLatency(bad.typical()))
 	if bad.mostly(point.isWaiting) {
 		waits := bad.where(point.isWaiting)
 		text = fmt.Sprintf("%.0f still waiting, for up to %s", waits.count(), FormatLatency(waits[0].Max))

@@ -11,7 +11,7 @@ var _ = addCases("period", map[string]testCase{
 			s.countRequests(s.recent.from, 20, "api", status("503"))
 		},
 		want: []string{"errors: api fails GET /item with HTTP 503"},
-		has:  `"GET /item: 20 of 20 failed with HTTP 503.*sample, 16 of 16 (?s:.*)web +\} GET /item: 20 of 20 failed`,
+		has:  `"GET /item: 20 of 20 failed with HTTP 503.*began during 16 of 16 (?s:.*)web +\} GET /item: 20 of 20 failed`,
 	},
 	"good requests have followed, but too few to end the fault": {
 		plant: func(s *shop) {
@@ -20,6 +20,16 @@ var _ = addCases("period", map[string]testCase{
 			s.countRequests(s.recent.from.Add(25*time.Second), 3, "api", status(""))
 		},
 		want: []string{"errors: api fails GET /item with HTTP 503"}, has: `"GET /item: 24 of 27 failed with HTTP 503`,
+	},
+	"good requests overlap the failed calls of others": {
+		plant: func(s *shop) {
+			s.cache.protocol = "redis"
+			s.countRequests(s.recent.from, 28, "api", status("503"))
+			// These succeed, and are still being served when the next one fails.
+			s.countRequests(s.recent.from.Add(-2*ms), 6, "web", delay(20*ms))
+		},
+		want: []string{"errors: api fails GET /item with HTTP 503"},
+		has:  `a failed call to api began during \d+ of \d+ failed requests of web, and during [1-6] of \d+ good ones`,
 	},
 })
 

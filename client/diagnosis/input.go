@@ -216,6 +216,8 @@ type Backlog struct {
 	Pod         string
 	Connections uint64
 	At          time.Time
+	// Stopped is as in Usage.
+	Stopped bool
 }
 
 // A Usage describes a container in a period.

@@ -18,6 +18,8 @@ type Observation struct {
 	Dependency Endpoint `json:"dependency,omitzero"`
 	// Summary is a sentence that does not name the workload.
 	Summary string `json:"summary"`
+	// Callers has the workloads that only wait for these requests, and so have no observation of their own.
+	Callers []Endpoint `json:"-"`
 }
 
 // sluggish is the latency that is worth a mention although it is no change.
@@ -27,26 +29,71 @@ const sluggish = 5 * noticeable
 func (d *diagnosis) observe(faults []*finding) (observations []Observation) {
 	observations = d.observeBacklogs()
 	var seen []*trouble
+	counted := make(map[link]points)
 	for _, l := range d.links {
 		rest := d.points[l].where(func(p point) bool { return p.isWaiting() || !p.Last.Before(d.Start) })
 		for _, f := range slicesx.Filter(faults, func(f *finding) bool { return f.Involves(l.self) }) {
 			rest = rest.where(func(p point) bool { return p.span().gap(f.span) > 0 || (p.isWaiting() && !f.Ended.IsZero()) })
 		}
 		seen = append(seen, listNotable(l, rest)...)
+		counted[l] = rest.where(point.hasEnded)
 	}
+	seen, callers := d.foldRepeats(seen)
 	slices.SortStableFunc(seen, func(a, b *trouble) int { return cmp.Or(compareClasses(a, b), compareBools(b.isServed(), a.isServed())) })
 	for _, t := range seen {
 		last := t.end
-		t.period = period{d.Start, d.End} // the counts are to agree with the tables
-		text := d.describeRequests(t, t.bad, false)
+		t.period = period{d.Start, d.End} // without faults, the counts are to agree with the tables
+		text := d.describeAmong(t, t.bad, counted[t.link], false)
+		if t.bad[0].hasEnded() && len(counted[t.link].like(t.bad)) < len(d.comparable(t).during(t.period).where(point.hasEnded)) {
+			text += " outside the times of faults"
+		}
 		if t.class == failing {
 			text += ", last at " + formatTime(last)
 		} else if spent := d.describeTimeSpent(t); spent != "" {
 			text += "; " + spent
 		}
-		observations = append(observations, Observation{t.self, t.peer, text})
+		observations = append(observations, Observation{t.self, t.peer, text, callers[t]})
 	}
 	return observations
+}
+
+// minPassedShare is the part of a proxy's latency that its server must have, for both to be the same requests.
+const minPassedShare = 0.9
+
+// foldRepeats leaves one trouble for a route that takes long. It drops the same route of the proxies in front,
+// and the requests in progress that are no older than its answers. callers has the workloads of what it has dropped.
+func (d *diagnosis) foldRepeats(seen []*trouble) (kept []*trouble, callers map[*trouble][]Endpoint) {
+	callers = make(map[*trouble][]Endpoint)
+	long := slicesx.Filter(seen, func(t *trouble) bool { return t.class == slow && t.bad[0].hasEnded() })
+	for _, t := range seen {
+		rest := t.bad
+		for _, server := range long {
+			isRepeat := d.isRepeatOf(server, t)
+			rest = rest.where(func(p point) bool { return !isRepeat(p) })
+			if t.self != server.self && t.bad.any(isRepeat) {
+				callers[server] = appendNew(callers[server], []Endpoint{t.self})
+			}
+		}
+		if len(rest) == len(t.bad) {
+			kept = append(kept, t)
+		} else if len(rest) > 0 {
+			kept = append(kept, newTrouble(t.link, t.class, rest))
+		}
+	}
+	return kept, callers
+}
+
+// isRepeatOf returns a test for the requests of t that say no more than the long ones of a server.
+func (d *diagnosis) isRepeatOf(server, t *trouble) func(point) bool {
+	isInFront := d.dependsOn(t.self, server.self) && !d.dependsOn(server.self, t.self)
+	if t.class != slow || (t.self != server.self && !isInFront) {
+		return func(point) bool { return false }
+	}
+	title, longest := server.route().Title(), server.bad.percentile(1)
+	isPassedOn := isInFront && server.bad.typical() >= scale(t.bad.typical(), minPassedShare)
+	return func(p point) bool {
+		return p.route.Title() == title && ((p.isWaiting() && p.Max <= longest+slack) || (p.hasEnded() && isPassedOn))
+	}
 }
 
 // maxBacklogAge is a little more than the time between two readings of a node.

@@ -222,6 +222,15 @@ func (ps points) percentile(q float64) time.Duration {
 	return sum.Percentile(q)
 }
 
+// typical returns the median latency for a sentence. The mean is exact, so it stands in if it is within the median's error.
+func (ps points) typical() time.Duration {
+	median, mean := ps.percentile(0.5), ps.mean(func(p point) time.Duration { return p.Latency })
+	if (mean - median).Abs() <= scale(mean, requestcount.Accuracy) {
+		return mean
+	}
+	return median
+}
+
 // period lasts from the first start to the last end. There must be a point.
 func (ps points) period() period {
 	all := period{ps[0].First, ps[0].First}

@@ -1,6 +1,8 @@
 package diagnosis_test
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -190,6 +192,36 @@ func TestWaitsInProgressAreNotListed(t *testing.T) {
 		plant(s)
 		if report, _ := s.watch(t)(s.now); len(report.Observations)+len(report.Causes) > 0 {
 			t.Errorf("%s: got %v and\n%s", name, report.Observations, formatCauses(report.Causes))
+		}
+	}
+}
+
+func TestLongRouteIsListedOnce(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault window
+		want  string
+	}{
+		"healthy":       {want: "GET /updates: 35 of 35 took about 8s;"},
+		"after a fault": {fault: window{newShop().ago(3 * time.Minute), newShop().ago(2 * time.Minute)}, want: "took about 8s outside the times of faults;"},
+	} {
+		s := newShop()
+		held := s.api.addRoute("GET", "/updates")
+		held.work, held.spread = 8*time.Second, 0.0005
+		updates := s.web.addRoute("GET", "/updates", held)
+		s.every(8400*ms, func(at time.Time, _ int) { s.send(updates, at, "", 1) })
+		s.change(c.fault, "db", status("42P01"))
+		s.sendTraffic(2)
+		report, _ := s.watch(t)(s.now)
+		if len(report.Observations) != 1 {
+			t.Fatalf("%s: observations = %v, want one", name, report.Observations)
+		}
+		o := report.Observations[0]
+		var long, all int
+		if _, err := fmt.Sscanf(o.Summary, "GET /updates: %d of %d", &long, &all); err != nil || long != all || !strings.Contains(o.Summary, c.want) {
+			t.Errorf("%s: got %q, want equal counts and %q", name, o.Summary, c.want)
+		}
+		if o.Workload.Name() != "api" || len(o.Callers) == 0 {
+			t.Errorf("%s: got %v, want api and its callers", name, o)
 		}
 	}
 }

@@ -37,6 +37,10 @@ func (d *diagnosis) findFrozenEnd(t *trouble) *finding {
 	}
 	f := newFinding(KindFrozen, t.peer, "%s does not answer %s", d.name(t.peer), d.name(t.self))
 	f.Unknown = lostOrUnread
+	if b, ok := d.findBacklog(server, t); ok {
+		f.Unknown = "its workers may be stuck, or wait for something else"
+		f.addEvidence("connections have reached %s, where %d waited to be accepted", b.Pod, b.Connections)
+	}
 	f.isPlain = true
 	return f
 }
@@ -54,8 +58,47 @@ func (d *diagnosis) findFrozenServer(w Endpoint, t *trouble) *finding {
 		return nil
 	}
 	f := newFinding(KindFrozen, w, "%s stalls before it reads requests", d.name(w))
-	f.addEvidence("they lay unread for about %s, while it served next to nothing", FormatLatency(q.queued.mean(point.queued)))
+	pod, unread := commonest(q.queued, podOf), q.queued.mean(point.queued)
+	if d.isStoppedWithBacklog(w, pod, t) {
+		f.Summary = d.name(w) + " has stopped answering"
+		f.addEvidence("its process was stopped")
+	}
+	// The requests that callers have given up may have no rows here, so a stall can be far longer than any wait.
+	if silence := d.measureSilence(w, pod, t); silence > slowdownFactor*unread+step {
+		f.addEvidence("%s read no request for about %s", pod, FormatLatency(silence))
+	} else {
+		f.addEvidence("they lay unread for about %s, while it served next to nothing", FormatLatency(unread))
+	}
 	return f
+}
+
+// measureSilence returns the longest time in which a pod has read no request, of those that end during t.
+func (d *diagnosis) measureSilence(w Endpoint, pod string, t *trouble) (longest time.Duration) {
+	var reads []period
+	for _, p := range d.served(w).until(t.end).where(func(p point) bool { return podOf(p) == pod }) {
+		reads = append(reads, p.readPeriod())
+	}
+	slices.SortFunc(reads, func(a, b period) int { return a.start.Compare(b.start) })
+	var last time.Time
+	for _, r := range reads {
+		if !last.IsZero() && !r.start.Before(t.start) {
+			longest = max(longest, r.start.Sub(last))
+		}
+		last = latest(last, r.end)
+	}
+	return longest
+}
+
+// findBacklog returns the connections that a pod of w has left unaccepted, if it last did so during t.
+func (d *diagnosis) findBacklog(w Endpoint, t *trouble) (b Backlog, ok bool) {
+	b, ok = d.Backlogs[w]
+	return b, ok && b.At.After(t.start.Add(-maxBacklogAge)) && b.At.Before(t.end.Add(maxBacklogAge))
+}
+
+// isStoppedWithBacklog reports whether a program was stopped during t although it has no usage to show that, because it shares its cgroup.
+func (d *diagnosis) isStoppedWithBacklog(w Endpoint, pod string, t *trouble) bool {
+	b, ok := d.findBacklog(w, t)
+	return ok && b.Stopped && b.Pod == pod && len(d.containers(w, pod)) == 0
 }
 
 // findSilentPods checks whether pods of a workload run, but have read no request during t.
@@ -108,7 +151,7 @@ func (d *diagnosis) explainSilence(w Endpoint, pod string, t *trouble, until tim
 	}
 	lacksInput := len(rows) > 0 && !slices.ContainsFunc(rows, func(u Usage) bool { return !u.LacksInput })
 	switch {
-	case d.hasStoppedProcess(w, pod, t):
+	case d.hasStoppedProcess(w, pod, t), d.isStoppedWithBacklog(w, pod, t):
 		return d.newFrozen(w, pod, t, "its process is stopped")
 	case slices.ContainsFunc(rows, func(u Usage) bool { return u.HasInput }), own.any(wasReadLate):
 		return d.newFrozen(w, pod, t, "requests have reached its sockets, and lay there unread")
@@ -160,7 +203,7 @@ func (d *diagnosis) listSilentPods(w Endpoint, t *trouble, inner period, othersR
 			continue
 		}
 		// A pod that gets no requests because of the network is silent too, but its process still runs.
-		isStuck := d.usesNoCPU(w, pod, t) && !t.bad.mostly(point.isConnect)
+		isStuck := (d.usesNoCPU(w, pod, t) || d.isStoppedWithBacklog(w, pod, t)) && !t.bad.mostly(point.isConnect)
 		if isStuck || (othersRead && !d.connectsFail(t)) {
 			silent = append(silent, pod)
 		}
@@ -170,10 +213,13 @@ func (d *diagnosis) listSilentPods(w Endpoint, t *trouble, inner period, othersR
 
 // isReadDuring returns a test of whether the server has read a point's requests from its socket during when.
 func isReadDuring(when period) func(point) bool {
-	return func(p point) bool {
-		queued := p.Queued / time.Duration(p.Requests)
-		return when.overlap(period{p.First.Add(queued), p.Last.Add(queued)}) >= 0
-	}
+	return func(p point) bool { return when.overlap(p.readPeriod()) >= 0 }
+}
+
+// readPeriod estimates when the server has read the requests from its socket.
+func (p point) readPeriod() period {
+	queued := p.Queued / time.Duration(p.Requests)
+	return period{p.First.Add(queued), p.Last.Add(queued)}
 }
 
 // lastRead returns the start of the last request that a pod has read before it fell silent in t, or zero.

@@ -1,6 +1,10 @@
 package diagnosis_test
 
-import "trivet/client/diagnosis"
+import (
+	"time"
+
+	"trivet/client/diagnosis"
+)
 
 // silence leaves the recent requests to a service unread, and gives its pods a usage.
 func (s *shop) silence(name string, u diagnosis.Usage) {
@@ -12,6 +16,22 @@ var _ = addCases(diagnosis.KindFrozen, map[string]testCase{
 	"a frozen dependency without a decoder": {
 		plant: func(s *shop) { s.silence("cache", diagnosis.Usage{Stopped: true}) },
 		want:  []string{"frozen: cache has stopped answering"}, has: "its process is stopped",
+	},
+	"a stopped program outside containers": {
+		plant: func(s *shop) { s.sharesCgroup = true; s.silence("db", diagnosis.Usage{Stopped: true, HasInput: true}) },
+		want:  []string{"frozen: db has stopped answering"}, has: "its process is stopped",
+	},
+	"a program outside containers that accepts no connections": {
+		plant: func(s *shop) { s.sharesCgroup = true; s.silence("db", diagnosis.Usage{HasInput: true}) },
+		want:  []string{"frozen: db does not answer api (not known)"}, has: "where 22 waited", lacks: "lost on the way",
+	},
+	"a stopped program goes on, and reads the requests that were not given up": {
+		plant: func(s *shop) {
+			s.sharesCgroup, s.timeout, s.recent = true, 5*time.Second, window{s.ago(100 * time.Second), s.ago(48 * time.Second)}
+			s.setUsage(s.recent, "db", diagnosis.Usage{Stopped: true, HasInput: true})
+			s.when("db", "", func(h *hop) { h.queued = s.recent.to.Sub(h.at); h.unread = h.queued > 7*time.Second })
+		},
+		want: []string{"frozen: db has stopped answering (ended)"}, has: `stopped.*read no request for about 5[0-4]s`, lacks: "lay unread for",
 	},
 	"a deadlock that leaves requests unread": {
 		plant: func(s *shop) { s.silence("db", diagnosis.Usage{HasInput: true}) },

@@ -13,7 +13,7 @@ var _ = addCases(diagnosis.KindRejected, map[string]testCase{
 			s.when("rates", "", s.sometimes(0.6, status("429")))
 		},
 		want: []string{"rejected: rates refuses api's GET /v1/rates with HTTP 429"},
-		has:  `\d+ of \d+ failed requests of api had a failed call to rates, and 0 of \d+ good ones`,
+		has:  `a failed call to rates began during \d+ of \d+ failed requests of api, and during 0 of \d+ good ones`,
 	},
 	"a dependency that has always limited most calls": {
 		plant: func(s *shop) {

@@ -104,7 +104,8 @@ func (d *diagnosis) describeLoad(f *finding, t *trouble) {
 	if u.MemoryLimit > 0 && float64(u.Memory) > nearlyFull*float64(u.MemoryLimit) {
 		f.addEvidence("its memory is at its limit of %s", render.Bytes(u.MemoryLimit))
 	}
-	if isKnown := !u.End.IsZero(); !isKnown || ratio(u.CPU, d.stall(t, t.bad)) >= minComputeShare {
+	// Where CPU time is not known, late answers may be computed. Requests without any most likely wait for something.
+	if isKnown := !u.End.IsZero(); (!isKnown && !t.hangs()) || ratio(u.CPU, d.stall(t, t.bad)) >= minComputeShare {
 		suggestProfile(f)
 	}
 }

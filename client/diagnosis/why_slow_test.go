@@ -8,6 +8,18 @@ import (
 )
 
 var _ = addCases(diagnosis.KindSlow, map[string]testCase{
+	"unanswered requests, where CPU time is not known": {
+		plant: func(s *shop) {
+			s.sharesCgroup = true
+			s.addDependency("queue", "redis", 1, "RPUSH", "")
+			s.when("queue", "", func(h *hop) { h.work, h.status = 2*time.Second, "unanswered" })
+		},
+		want: []string{"slow: queue leaves api's RPUSH unanswered"}, lacks: "trivet profile",
+	},
+	"late answers, where CPU time is not known": {
+		plant: func(s *shop) { s.sharesCgroup = true; s.when("api", "GET", delay(400*ms)) },
+		want:  []string{"slow: api has become slow in GET /items"}, has: "trivet profile api",
+	},
 	"ten calls that each wait a little longer for a statement": {
 		plant: func(s *shop) {
 			s.items.calls = append(s.items.calls, slices.Repeat(s.items.calls[1:], 9)...)

@@ -38,6 +38,9 @@ type world struct {
 	faults []func(*hop)
 	states []func(pod string, at time.Time, u *diagnosis.Usage)
 
+	// sharesCgroup is set if the programs run outside containers. They then have a usage only while they leave connections unaccepted.
+	sharesCgroup bool
+
 	rows []*row
 }
 
@@ -272,7 +275,8 @@ func (w *world) poll(r *route, fromPod string, pollers int, busy func(time.Time)
 }
 
 var usageColumns = blocktest.ParseColumns("time:time namespace:text workload:text pod:text duration:duration cpu:duration cpu_wait:duration " +
-	"periods:uint throttled_periods:uint oom_kills:uint disk:text disk_free:uint disk_size:uint tcp_sockets:uint container:text unread:uint stopped:bool")
+	"periods:uint throttled_periods:uint oom_kills:uint disk:text disk_free:uint disk_size:uint tcp_sockets:uint container:text " +
+	"unread:uint stopped:bool unaccepted:uint")
 
 // watch returns a function that reports on the world. Its times must not decrease.
 func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, int) {
@@ -282,8 +286,10 @@ func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, i
 		for _, s := range w.services {
 			for _, p := range s.podsAt(at) {
 				for _, container := range append([]string{""}, s.sidecars...) {
-					usage.Len++
-					usage.Data = append(usage.Data, w.measure(p.GetName(), container, at)...)
+					if data := w.measure(p.GetName(), container, at); data != nil {
+						usage.Len++
+						usage.Data = append(usage.Data, data...)
+					}
 				}
 			}
 		}
@@ -295,11 +301,18 @@ func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, i
 	}
 }
 
-// measure returns a container's row of requests_pods.
+// measure returns a container's row of requests_pods, or nil.
 func (w *world) measure(pod, container string, at time.Time) []byte {
 	u := diagnosis.Usage{CPU: 30 * ms, CPUWait: 5 * ms, DiskFree: 1 << 29}
 	for _, state := range w.states {
 		state(cmp.Or(container, pod), at, &u)
+	}
+	stopped := map[bool]int{true: 1}[u.Stopped]
+	if w.sharesCgroup && !u.HasInput {
+		return nil
+	} else if w.sharesCgroup {
+		return blocktest.NewBlock(usageColumns, at, "shop", workloadOf(pod), pod,
+			nil, nil, nil, nil, nil, nil, nil, nil, nil, nil, container, nil, stopped, 22).Data
 	}
 	var unread any
 	if u.HasInput {
@@ -308,7 +321,7 @@ func (w *world) measure(pod, container string, at time.Time) []byte {
 		unread = 0
 	}
 	return blocktest.NewBlock(usageColumns, at, "shop", workloadOf(pod), pod, int(5*time.Second), int(u.CPU),
-		int(u.CPUWait), u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30, u.Sockets, container, unread, map[bool]int{true: 1}[u.Stopped]).Data
+		int(u.CPUWait), u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30, u.Sockets, container, unread, stopped, 0).Data
 }
 
 func (w *world) diagnose(t testing.TB) []diagnosis.Cause {

@@ -234,7 +234,7 @@ func (w *Window) addUsage(b rows.Batch) {
 		u.LacksInput = value("unread").Valid && !u.HasInput
 		id := containerID{Endpoint{Namespace: text("namespace"), Workload: text("workload")}, text("pod"), text("container")}
 		if n := number("unaccepted"); n > 0 && end.After(w.backlogs[id.workload].At) {
-			w.backlogs[id.workload] = diagnosis.Backlog{Pod: id.pod, Connections: n, At: end}
+			w.backlogs[id.workload] = diagnosis.Backlog{Pod: id.pod, Connections: n, At: end, Stopped: u.Stopped}
 		}
 		if u.Start.Equal(end) {
 			continue // the program has no cgroup of its own
@@ -326,7 +326,7 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 		selected := Endpoint{Namespace: w.query.Namespace, Workload: w.query.Workload}
 		r.Causes = slices.DeleteFunc(r.Causes, func(c diagnosis.Cause) bool { return !c.Involves(selected) })
 		r.Observations = slicesx.Filter(r.Observations, func(o diagnosis.Observation) bool {
-			return o.Workload == selected || o.Dependency == selected
+			return o.Workload == selected || o.Dependency == selected || slices.Contains(o.Callers, selected)
 		})
 	}
 	// What had requests in the period keeps its line, even if it has none since the trouble began.

@@ -260,6 +260,7 @@ func isStopped(pid int) bool {
 }
 
 // appendUnmetered appends a row for a program without a cgroup of its own, if there is anything to say.
+// Its CPU time is not known, so connections that wait are the sign that it may be stopped.
 func (c *container) appendUnmetered(rows *rowset.Block) {
 	if c.unaccepted == 0 {
 		return
@@ -269,7 +270,8 @@ func (c *container) appendUnmetered(rows *rowset.Block) {
 		rows.Data = rowset.AppendNull(rows.Data)
 	}
 	rows.Data = rowset.AppendNumber(rows.Data, c.unaccepted)
-	rows.Data = append(rowset.AppendNull(rowset.AppendNull(rows.Data)), c.values...)
+	rows.Data = rowset.AppendBool(rowset.AppendNull(rows.Data), slices.ContainsFunc(c.pids, isStopped))
+	rows.Data = append(rows.Data, c.values...)
 	rows.Len++
 }
 

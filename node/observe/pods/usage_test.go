@@ -4,8 +4,11 @@ package pods
 
 import (
 	"fmt"
+	"os/exec"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/cgroup"
 	"trivet/rowset"
@@ -57,4 +60,34 @@ func TestUsageRow(t *testing.T) {
 	if wasReset(before, after) || !wasReset(after, before) {
 		t.Error("only falling totals are a reset")
 	}
+}
+
+func TestUnmeteredRowSaysStopped(t *testing.T) {
+	cmd := exec.CommandContext(t.Context(), "sleep", "60")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() }) // the context kills it
+	c := container{owner: *host, pids: []int{cmd.Process.Pid}, unaccepted: 22}
+	check := func(want uint64) {
+		t.Helper()
+		b := rowset.Block{Columns: UsageColumns(true)}
+		c.appendUnmetered(&b)
+		if err := b.Validate(); err != nil || b.Len != 1 {
+			t.Fatalf("got %d rows and %v, want one", b.Len, err)
+		}
+		for row := range b.Rows() {
+			if got := row[b.Columns.Index("stopped")]; !got.Valid || got.Number != want {
+				t.Errorf("stopped = %+v, want %d", got, want)
+			}
+		}
+	}
+	check(0)
+	if err := cmd.Process.Signal(unix.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Waitid(unix.P_PID, cmd.Process.Pid, new(unix.Siginfo), unix.WSTOPPED, nil); err != nil {
+		t.Fatal(err)
+	}
+	check(1)
 }
