@@ -116,7 +116,9 @@ func (s *section) loadWorkloads(r *console.Request) (any, error) {
 		v.Urgent = takeFirst(slicesx.Filter(v.Causes, func(c diagnosis.Cause) bool {
 			return slices.ContainsFunc(matching, func(w workloadRow) bool { return c.Involves(w.Endpoint) })
 		}), maxCauses)
-		noticed := slicesx.Filter(v.Observations, func(o diagnosis.Observation) bool { return isSelected[o.Workload] })
+		noticed := slicesx.Filter(v.Observations, func(o diagnosis.Observation) bool {
+			return isSelected[o.Workload] || slices.ContainsFunc(o.Callers, func(e diagnosis.Endpoint) bool { return isSelected[e] })
+		})
 		v.Noticed = takeFirst(noticed, maxCauses)
 	}
 	return v, nil
