@@ -18,8 +18,16 @@ type Observation struct {
 	Dependency Endpoint `json:"dependency,omitzero"`
 	// Summary is a sentence that does not name the workload.
 	Summary string `json:"summary"`
-	// Callers has the workloads that only wait for these requests, and so have no observation of their own.
-	Callers []Endpoint `json:"-"`
+	// callers is a pointer, so that observations can be compared.
+	callers *[]Endpoint
+}
+
+// Callers returns the workloads that only wait for these requests, and so have no observation of their own.
+func (o Observation) Callers() []Endpoint {
+	if o.callers == nil {
+		return nil
+	}
+	return *o.callers
 }
 
 // sluggish is the latency that is worth a mention although it is no change.
@@ -52,7 +60,11 @@ func (d *diagnosis) observe(faults []*finding) (observations []Observation) {
 		} else if spent := d.describeTimeSpent(t); spent != "" {
 			text += "; " + spent
 		}
-		observations = append(observations, Observation{t.self, t.peer, text, callers[t]})
+		o := Observation{Workload: t.self, Dependency: t.peer, Summary: text}
+		if len(callers[t]) > 0 {
+			o.callers = new(callers[t])
+		}
+		observations = append(observations, o)
 	}
 	return observations
 }

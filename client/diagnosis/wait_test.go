@@ -220,7 +220,7 @@ func TestLongRouteIsListedOnce(t *testing.T) {
 		if _, err := fmt.Sscanf(o.Summary, "GET /updates: %d of %d", &long, &all); err != nil || long != all || !strings.Contains(o.Summary, c.want) {
 			t.Errorf("%s: got %q, want equal counts and %q", name, o.Summary, c.want)
 		}
-		if o.Workload.Name() != "api" || len(o.Callers) == 0 {
+		if o.Workload.Name() != "api" || len(o.Callers()) == 0 {
 			t.Errorf("%s: got %v, want api and its callers", name, o)
 		}
 	}

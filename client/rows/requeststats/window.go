@@ -326,7 +326,7 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 		selected := Endpoint{Namespace: w.query.Namespace, Workload: w.query.Workload}
 		r.Causes = slices.DeleteFunc(r.Causes, func(c diagnosis.Cause) bool { return !c.Involves(selected) })
 		r.Observations = slicesx.Filter(r.Observations, func(o diagnosis.Observation) bool {
-			return o.Workload == selected || o.Dependency == selected || slices.Contains(o.Callers, selected)
+			return o.Workload == selected || o.Dependency == selected || slices.Contains(o.Callers(), selected)
 		})
 	}
 	// What had requests in the period keeps its line, even if it has none since the trouble began.

@@ -117,7 +117,7 @@ func (s *section) loadWorkloads(r *console.Request) (any, error) {
 			return slices.ContainsFunc(matching, func(w workloadRow) bool { return c.Involves(w.Endpoint) })
 		}), maxCauses)
 		noticed := slicesx.Filter(v.Observations, func(o diagnosis.Observation) bool {
-			return isSelected[o.Workload] || slices.ContainsFunc(o.Callers, func(e diagnosis.Endpoint) bool { return isSelected[e] })
+			return isSelected[o.Workload] || slices.ContainsFunc(o.Callers(), func(e diagnosis.Endpoint) bool { return isSelected[e] })
 		})
 		v.Noticed = takeFirst(noticed, maxCauses)
 	}
