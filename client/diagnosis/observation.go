@@ -104,7 +104,9 @@ func (d *diagnosis) isRepeatOf(server, t *trouble) func(point) bool {
 	title, longest := server.route().Title(), server.bad.percentile(1)
 	isPassedOn := isInFront && server.bad.typical() >= scale(t.bad.typical(), minPassedShare)
 	return func(p point) bool {
-		return p.route.Title() == title && ((p.isWaiting() && p.Max <= longest+slack) || (p.hasEnded() && isPassedOn))
+		waitsNoLonger := p.isWaiting() && p.Max <= longest+slack
+		wasPassedOn := p.hasEnded() && isPassedOn
+		return p.route.Title() == title && (waitsNoLonger || wasPassedOn)
 	}
 }
 

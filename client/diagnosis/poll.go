@@ -20,7 +20,9 @@ const (
 
 // mayPoll reports whether a request can be a long poll. The commands of databases are known.
 func (p point) mayPoll() bool {
-	return (p.route.HTTP() || p.route.Opaque()) && (p.isGood() || p.isWaiting()) && !p.isQueued()
+	hasUnknownCommands := p.route.HTTP() || p.route.Opaque()
+	hasNotFailed := p.isGood() || p.isWaiting()
+	return hasUnknownCommands && hasNotFailed && !p.isQueued()
 }
 
 // findEmptyPolls returns the long requests on all links that have brought their callers no work, as the earlier ones did.
