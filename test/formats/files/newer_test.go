@@ -59,10 +59,13 @@ func markDir(dir string) change {
 }
 
 // insertAfter inserts text after the first mark in a file that matches pattern.
-func insertAfter(pattern, mark, text string) change {
+func insertAfter(pattern, mark, text string) change { return replaceFirst(pattern, mark, mark+text) }
+
+// replaceFirst replaces the first occurrence of old in a file that matches pattern.
+func replaceFirst(pattern, old, text string) change {
 	return func() {
 		path := ft.Must(filepath.Glob(pattern))[0]
-		ft.Check(os.WriteFile(path, bytes.Replace(readFile(path), []byte(mark), []byte(mark+text), 1), 0o600))
+		ft.Check(os.WriteFile(path, bytes.Replace(readFile(path), []byte(old), []byte(text), 1), 0o600))
 	}
 }
 
@@ -90,7 +93,7 @@ func second[T any](_ T, err error) error { return err }
 
 func TestUnknownFilesAreRefusedAndKept(t *testing.T) {
 	const unknownLayout = "a layout that this build does not know"
-	newerHAR := insertAfter(harFile, `"_trivet": {`, `"version": 9, "port": {"of": "another type"},`)
+	newerHAR := replaceFirst(harFile, `"version": 1,`, `"version": 9, "port": {"of": "another type"},`)
 	for name, c := range map[string]struct {
 		format string
 		change change
@@ -113,7 +116,7 @@ func TestUnknownFilesAreRefusedAndKept(t *testing.T) {
 		"contexts": {"home", insertAfter(cliDir+"/config.yaml", "", "formatVersion: 9\nnewKey: 1\n"), func(context.Context) error {
 			return second(client.LoadFile(cliDir + "/config.yaml"))
 		}, refusal},
-		"history": {"home", insertAfter(cliDir+"/requests/*-?", "{", `"Version": 9, "ID": "of another type",`), func(ctx context.Context) error {
+		"history": {"home", replaceFirst(cliDir+"/requests/*-?", `"Version":1,`, `"Version":9,"ID":"of another type",`), func(ctx context.Context) error {
 			return second(inspector.Open(ctx, cliDir).List(ctx, ""))
 		}, refusal},
 		"HAR": {"home", newerHAR, func(ctx context.Context) error {

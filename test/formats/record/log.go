@@ -45,6 +45,7 @@ func recordLogs(commit, dir string) error {
 		return err
 	}
 	cmd := exec.Command("go", "-C", source, "test", "-overlay", overlay, "-vet=off", "-count=1", "./fsm",
+		"-skip=Release", // those tests apply the logs of the earlier releases
 		"-rapid.checks=1", "-rapid.seed=1", "-logs", filepath.Join(dir, "logs.gob.gz"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)

@@ -65,7 +65,7 @@ func buildTest(commit, pkg, out string) error {
 		return err
 	}
 	replace := make(map[string]string)
-	for _, pattern := range []string{pkg + "/released*_test.go", "test/kit/formattest/formattest.go", "test/kit/released/*"} {
+	for _, pattern := range []string{pkg + "/released*_test.go", "test/kit/formattest/formattest.go", "test/kit/released/*.*"} {
 		files, _ := filepath.Glob(pattern) // the pattern is valid
 		for _, file := range files {
 			replace[filepath.Join(source, file)] = filepath.Join(checkout, file)

@@ -37,7 +37,7 @@ const (
 
 var logsFile = flag.String("logs", "", "write the logs to this file")
 
-type savedStep struct {
+type recordedStep struct {
 	Index, Term uint64
 	Entry       []byte
 	Results     [][]byte
@@ -47,18 +47,18 @@ type savedStep struct {
 
 func TestMain(m *testing.M) {
 	var mu sync.Mutex
-	seen := map[*Machine][]savedStep{}
+	seen := map[*Machine][]recordedStep{}
 	onApply = func(m *Machine, pos Position, e *commandv1.Entry) {
 		mu.Lock()
 		defer mu.Unlock()
 		if len(seen[m]) <= maxTestEntries {
-			seen[m] = append(seen[m], savedStep{Index: pos.Index, Term: pos.Term, Entry: encodeSaved(e)})
+			seen[m] = append(seen[m], recordedStep{Index: pos.Index, Term: pos.Term, Entry: encodeSaved(e)})
 		}
 	}
 	m.Run() // a test that counts allocations fails with the hook
 	onApply = func(*Machine, Position, *commandv1.Entry) {}
 
-	byContent := map[string][]savedStep{}
+	byContent := map[string][]recordedStep{}
 	for _, log := range seen {
 		var content []byte
 		for _, step := range log {
@@ -68,7 +68,7 @@ func TestMain(m *testing.M) {
 			byContent[string(content)] = log
 		}
 	}
-	var logs [][]savedStep
+	var logs [][]recordedStep
 	for _, content := range slices.Sorted(maps.Keys(byContent)) {
 		logs = append(logs, applySaved(byContent[content]))
 	}
@@ -87,7 +87,7 @@ func encodeSaved(m proto.Message) []byte {
 }
 
 // applySaved adds the outcomes to a log, and cuts it at an entry that stops a server.
-func applySaved(log []savedStep) []savedStep {
+func applySaved(log []recordedStep) []recordedStep {
 	m := New(Options{})
 	for i := range log {
 		step, entry := &log[i], new(commandv1.Entry)
@@ -114,7 +114,7 @@ func applySaved(log []savedStep) []savedStep {
 
 // generateLongLog mixes the release's random commands, those of its tests, and ones that are made up from
 // the rows of the state. Most of them change the state.
-func generateLongLog(tests [][]savedStep) (log []savedStep) {
+func generateLongLog(tests [][]recordedStep) (log []recordedStep) {
 	samples := map[protoreflect.FieldDescriptor][]*commandv1.Command{}
 	for _, step := range slices.Concat(tests...) {
 		entry := new(commandv1.Entry)
@@ -134,7 +134,7 @@ func generateLongLog(tests [][]savedStep) (log []savedStep) {
 		}
 		c.Version, c.Time, c.ClockOffset = CommandVersion, now, nil
 		entry, pos := &commandv1.Entry{Commands: []*commandv1.Command{c}}, Position{Index: uint64(len(log) + 1), Term: 1}
-		log = append(log, savedStep{Index: pos.Index, Term: pos.Term, Entry: encodeSaved(entry)})
+		log = append(log, recordedStep{Index: pos.Index, Term: pos.Term, Entry: encodeSaved(entry)})
 		results, _ := m.Apply(pos, entry)
 		return results[0]
 	}

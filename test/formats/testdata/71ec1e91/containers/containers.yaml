@@ -1,0 +1,1 @@
+{"boot":"boot","records":[{"namespace":"k8s.io","id":"0123abcd","labels":{"app":"web"},"created":"2027-01-09T21:38:14.041808978Z","updated":"2027-01-09T21:38:14.041809074Z","pid":7,"name":"web","ports":[{"Name":"http","Number":80,"Protocol":"TCP","Listen":"","App":"","Host":""}],"hasHealthCheck":true,"mounts":["/data"],"cgroups":["/kubepods/0123abcd"],"hostNetwork":true}]}

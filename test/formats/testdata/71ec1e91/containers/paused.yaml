@@ -1,0 +1,1 @@
+[{"namespace":"k8s.io","id":"0123abcd","pid":7,"cgroups":["/kubepods/0123abcd"]}]
