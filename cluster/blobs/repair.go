@@ -29,7 +29,7 @@ const (
 	maxListed = 3
 )
 
-// Peers gives access to the stores of the other servers.
+// Peers gives access to the stores of the other servers. Its calls give up on a server that falls silent.
 type Peers interface {
 	// Others returns their IDs.
 	Others() []string

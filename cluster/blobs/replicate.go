@@ -20,11 +20,8 @@ import (
 // ReasonMissing means that no reachable server has a bundle's content.
 const ReasonMissing = "BUNDLE_MISSING"
 
-// storeTimeout bounds the replication of one bundle.
-const storeTimeout = 30 * time.Second
-
 // Grace is how long a server keeps a bundle that is stored but not registered.
-const Grace = storeTimeout
+const Grace = 30 * time.Second
 
 // A Replicator reads and writes bundles across the servers. All fields are required.
 // It is safe for concurrent use.
@@ -64,7 +61,7 @@ func (r *Replicator) Commit(store, register func() error) error {
 func (r *Replicator) Replicate(ctx context.Context, raw []byte) (stored int, err error) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	voters := r.Peers.Voters()
 	results := make(chan error, len(voters))

@@ -236,7 +236,7 @@ func fetchBundle(ctx context.Context, pool *serverpool.Pool, digest modbundle.Di
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
-		defer time.AfterFunc(modbundle.ReceiveTimeout, actor.AllowStall(ctx)).Stop()
+		defer time.AfterFunc(fetchTimeout, actor.AllowStall(ctx)).Stop()
 		raw, signature, err = modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: digest.String()})
 		if errs.Code(err) == codes.DeadlineExceeded {
 			// The server passes health checks, but the download stalled.

@@ -22,8 +22,6 @@ const (
 	fetchTimeout = 2 * time.Second
 	// lagDelay is the wait before retrying a peer that is behind.
 	lagDelay = 100 * time.Millisecond
-	// repairTimeout bounds a state transfer, during which no entries are applied.
-	repairTimeout = time.Minute
 )
 
 // History provides the local state and its recent digests.
@@ -59,7 +57,7 @@ type Config struct {
 	Peers   Peers
 	// Leader returns the ID of the leader, or "". A leader is repaired once another has taken over.
 	Leader func() string
-	// Repair replaces the local state with that of the given server.
+	// Repair replaces the local state with that of the given server. It must give up on one that falls silent.
 	Repair func(ctx context.Context, from string) error
 	// Forked, if set, reports that the local state differs on purpose, because it has writes that the others lost.
 	Forked func() bool
@@ -157,8 +155,6 @@ func (m *Monitor) adoptLeaderState(ctx context.Context, v votes) (adopted bool) 
 	if !m.cfg.History.IsMigrated() || m.Status().Compared > 0 || leader == "" || slices.Contains(v.byDigest[v.at.Digest], leader) {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
-	defer cancel()
 	if err := m.cfg.Repair(ctx, leader); err != nil {
 		m.cfg.Logger.Warn("failed to copy the leader's state after an upgrade", "err", err)
 		return false
@@ -257,8 +253,6 @@ func (m *Monitor) repair(ctx context.Context, v votes) {
 	if !ok || m.cfg.Leader() == m.cfg.Self {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
-	defer cancel()
 	for _, id := range members {
 		if id == m.cfg.Self {
 			continue

@@ -22,7 +22,10 @@ const (
 	// maxDigests limits the digests in one response.
 	maxDigests = 64
 	// revisionTimeout bounds the wait for a revision before sending the state.
-	revisionTimeout = 10 * time.Second
+	revisionTimeout = 2 * time.Second
+	// fetchSilence bounds the wait for each chunk of the state. The receiver applies no entries meanwhile, and
+	// the quorum may need it.
+	fetchSilence = revisionTimeout + time.Second
 )
 
 // Client fetches digests and state over the peer API. It implements Peers.
@@ -56,16 +59,16 @@ func (c Client) ReplaceState(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, watchdog := chunks.Watch(ctx, fetchSilence)
+	defer watchdog.Stop()
 	return c.Replica.SwapState(func(current *fsm.Root) (io.ReadCloser, error) {
 		stream, err := client.FetchState(ctx, &peerv1.FetchStateRequest{MinRevision: current.Revision()})
 		if err != nil {
-			return nil, fmt.Errorf("fetch state from server %s: %w", id, err)
+			return nil, fmt.Errorf("fetch state from server %s: %w", id, watchdog.Heard(err))
 		}
 		return io.NopCloser(chunks.Reader(func() ([]byte, error) {
 			chunk, err := stream.Recv()
-			return chunk.GetData(), err
+			return chunk.GetData(), watchdog.Heard(err)
 		})), nil
 	})
 }

@@ -60,11 +60,13 @@ func (d *Directory) StoreBundle(ctx context.Context, id string, raw []byte) erro
 	if err != nil {
 		return err
 	}
+	ctx, watchdog := chunks.Watch(ctx, modbundle.ChunkTimeout)
+	defer watchdog.Stop()
 	stream, err := modulesvc.NewModulesClient(conn).Store(ctx)
 	if err != nil {
-		return err
+		return watchdog.Heard(err)
 	}
-	_, err = chunks.Writer(func(p []byte) error { return stream.Send(&modulev1.StoreRequest{Data: p}) }).Write(raw)
+	_, err = chunks.Writer(func(p []byte) error { return watchdog.Heard(stream.Send(&modulev1.StoreRequest{Data: p})) }).Write(raw)
 	if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, CloseAndRecv returns the status
 		return err
 	}
@@ -72,7 +74,7 @@ func (d *Directory) StoreBundle(ctx context.Context, id string, raw []byte) erro
 	if err == nil && resp.GetServerId() != id {
 		return errs.Errorf(codes.FailedPrecondition, "server at %s has ID %s, not %s", address, resp.GetServerId(), id)
 	}
-	return err
+	return watchdog.Heard(err)
 }
 
 // awaitBundles waits until a majority of targets stores every bundle that any reachable

@@ -4,6 +4,7 @@ package peers_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -80,6 +81,7 @@ type server struct {
 	registry *presence.Registry
 	commits  chan *peerv1.LogPosition
 	address  string
+	listener net.Listener
 	conns    atomic.Int64
 	raft     net.Listener
 	watch    net.Listener
@@ -94,7 +96,7 @@ func (fx *fixture) serve(address, id, boot string, role pki.Role) *server {
 		ln, err = net.Listen("tcp", address)
 		return err == nil
 	})
-	s := &server{t: fx.t, registry: presence.NewRegistry(), commits: make(chan *peerv1.LogPosition), address: ln.Addr().String()}
+	s := &server{t: fx.t, registry: presence.NewRegistry(), commits: make(chan *peerv1.LogPosition), address: ln.Addr().String(), listener: ln}
 	mux := portmux.New(&countingListener{ln, &s.conns}, pki.ServerConfig(fx.source(role, id), pki.Policy{
 		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch}, Roles: pki.Roles(),
 	}), portmux.Options{})
@@ -124,11 +126,11 @@ func (fx *fixture) serve(address, id, boot string, role pki.Role) *server {
 		stopped = true
 		close(stopping)
 		srv.Stop()
-		if err := mux.Close(); err != nil {
+		if err := mux.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			fx.t.Error(err)
 		}
 		for range 2 {
-			if err := <-done; err != nil {
+			if err := <-done; err != nil && !errors.Is(err, net.ErrClosed) {
 				fx.t.Error(err)
 			}
 		}

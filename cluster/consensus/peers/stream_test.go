@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"testing"
 	"time"
 
@@ -35,20 +36,7 @@ func TestStreamLayerDialTimeout(t *testing.T) {
 // still get the whole snapshot, and the next request must again detect a partition.
 func TestStreamLayerOutlastsSlowReader(t *testing.T) {
 	const timeout, snapshotBytes = 500 * time.Millisecond, 16 << 20
-	fx := newFixture(t)
-	s := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
-	conf := pki.ClientConfig(fx.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly})
-	var leader net.Conn
-	wait.For(t, testTimeout, "a handshake within the timeout", func() (err error) {
-		leader, err = peers.NewStreamLayer(s.raft, conf, timeout).Dial(raft.ServerAddress(s.address), testTimeout)
-		return err
-	})
-	defer leader.Close()
-	follower, err := s.raft.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer follower.Close()
+	_, _, leader, follower := connect(t, timeout)
 	checkUserTimeout := func() {
 		t.Helper()
 		if got := getSocketOption(t, leader, unix.TCP_USER_TIMEOUT, unix.GetsockoptInt); got != int(timeout.Milliseconds()) {
@@ -78,6 +66,81 @@ func TestStreamLayerOutlastsSlowReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkUserTimeout()
+}
+
+// connect returns the two ends of a Raft connection, with the dialing layer.
+func connect(t *testing.T, timeout time.Duration) (layer *peers.StreamLayer, s *server, leader, follower net.Conn) {
+	t.Helper()
+	fx := newFixture(t)
+	s = fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	conf := pki.ClientConfig(fx.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly})
+	layer = peers.NewStreamLayer(s.raft, conf, timeout)
+	wait.For(t, testTimeout, "a handshake within the timeout", func() (err error) {
+		leader, err = layer.Dial(raft.ServerAddress(s.address), testTimeout)
+		return err
+	})
+	t.Cleanup(func() { leader.Close() })
+	// A dial that has timed out may have left a connection.
+	for follower == nil || follower.RemoteAddr().String() != leader.LocalAddr().String() {
+		conn, err := layer.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		follower = conn
+	}
+	return layer, s, leader, follower
+}
+
+func TestStreamLayerGivesUpOnSilentSender(t *testing.T) {
+	const timeout = 200 * time.Millisecond
+	_, _, idleLeader, idleFollower := connect(t, timeout)
+	_, writeErr := idleLeader.Write([]byte{1})
+	_, readErr := idleFollower.Read(make([]byte, 1))
+	_, answerErr := idleFollower.Write([]byte{1})
+	next := make(chan error, 1)
+	go func() {
+		_, err := idleFollower.Read(make([]byte, 1))
+		next <- err
+	}()
+
+	_, _, leader, follower := connect(t, timeout)
+	_, err := leader.Write([]byte("the start of a snapshot"))
+	if err := errors.Join(writeErr, readErr, answerErr, err); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.Copy(io.Discard, follower); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("receive half a request: %v, want a timeout", err)
+	}
+	if _, err := follower.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("read again: %v, want a closed connection", err)
+	}
+
+	// The first connection has been silent for longer, but between two requests.
+	_, err = idleLeader.Write([]byte{1})
+	if err := errors.Join(err, <-next); err != nil {
+		t.Errorf("the next request after a pause: %v", err)
+	}
+}
+
+// A follower that waits for its disk takes new connections, and one that is dead or frozen does not.
+func TestStreamLayerGivesUpOnDeadReceiver(t *testing.T) {
+	layer, s, leader, _ := connect(t, time.Second)
+	sent := make(chan error, 1)
+	go func() {
+		_, err := leader.Write(make([]byte, 32<<20))
+		sent <- err
+	}()
+	if err := s.listener.Close(); err != nil {
+		t.Fatal(err)
+	}
+	wait.Until(t, "the request ends", func() bool {
+		_, err := layer.Dial(raft.ServerAddress(s.address), testTimeout)
+		return err != nil && len(sent) > 0
+	})
+	if err := <-sent; !errors.Is(err, net.ErrClosed) {
+		t.Errorf("Write() = %v, want a closed connection", err)
+	}
 }
 
 func getSocketOption[T any](t *testing.T, c net.Conn, option int, get func(fd, level, option int) (T, error)) (value T) {

@@ -50,7 +50,7 @@ type Config struct {
 	Multiplier int
 	// Machine is the state machine to drive. The replica is its only writer.
 	Machine *fsm.Machine
-	// Stream carries Raft's connections.
+	// Stream carries Raft's connections. It must close one whose peer falls silent within a request.
 	Stream raft.StreamLayer
 	// QueryTerm is required for linearizable reads.
 	QueryTerm QueryTerm

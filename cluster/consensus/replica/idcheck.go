@@ -19,9 +19,6 @@ import (
 // idLen is the length of a server ID, a textual UUID.
 const idLen = 36
 
-// preambleTimeout bounds the wait for the IDs at the start of a connection.
-const preambleTimeout = 5 * time.Second
-
 // idCheckLayer ensures that Raft reaches the intended server. The dialer first
 // sends the target's ID and its own, and any other server closes the connection.
 // Otherwise a wiped server that returned at the same address would vote and
@@ -86,9 +83,6 @@ func (c *idCheckConn) Read(p []byte) (int, error) {
 
 func (c *idCheckConn) check() error {
 	var ids [2 * idLen]byte
-	if err := c.SetReadDeadline(time.Now().Add(preambleTimeout)); err != nil {
-		return err
-	}
 	if _, err := io.ReadFull(c.Conn, ids[:]); err != nil {
 		return err
 	}
@@ -97,9 +91,9 @@ func (c *idCheckConn) check() error {
 		return c.refuse(sender, "another server is looking for a member that was at this address and has lost its data",
 			"replace that member with `trivet admin server add ADDRESS --replaces "+string(target)+"`")
 	case c.layer.fenced(sender):
-		return c.refuse(sender, "a server that was removed by a recovery is still running", "stop it and wipe its data")
+		return c.refuse(sender, "a server that was removed by a recovery is still running", "it exits once this server has a leader")
 	}
-	return c.SetReadDeadline(time.Time{})
+	return nil
 }
 
 // refuse closes the connection. It returns io.EOF, the only error that Raft does not log.

@@ -83,12 +83,15 @@ type resendingTransport struct {
 	withhold func() bool
 	// installed maps a server's ID to the last installation that it confirmed.
 	installed sync.Map
+	// answered maps a server's ID to the time at which it last answered a heartbeat.
+	answered sync.Map
 }
 
 // An installation is a snapshot at index that a follower stored in a leader's term.
 type installation struct{ term, index uint64 }
 
-// InstallSnapshot implements raft.Transport.
+// InstallSnapshot implements raft.Transport. It cannot send data again, so it reports a failure
+// only once the server answers, which keeps the count of failures low.
 func (t *resendingTransport) InstallSnapshot(
 	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
@@ -96,7 +99,15 @@ func (t *resendingTransport) InstallSnapshot(
 	if err == nil && resp.Success {
 		t.installed.Store(id, installation{term: args.Term, index: args.LastLogIndex})
 	}
+	for ended := time.Now(); err != nil && !t.hasAnsweredSince(id, ended) && t.isReplicating(id, args.Term); {
+		time.Sleep(resendInterval)
+	}
 	return err
+}
+
+func (t *resendingTransport) hasAnsweredSince(id raft.ServerID, since time.Time) bool {
+	at, ok := t.answered.Load(id)
+	return ok && at.(time.Time).After(since)
 }
 
 // waiveCheck returns args without its previous entry if that is the end of a snapshot which
@@ -126,6 +137,9 @@ func (t *resendingTransport) AppendEntries(
 	t.waitWhileWithheld(id, args.Term)
 	for attempt := 0; ; attempt++ {
 		err := t.transport.AppendEntries(id, target, sent, resp)
+		if err == nil && heartbeat {
+			t.answered.Store(id, time.Now())
+		}
 		if err == nil || heartbeat {
 			return err
 		}

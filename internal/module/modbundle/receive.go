@@ -10,24 +10,24 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
-// ReceiveTimeout bounds how long a server may take to send a bundle.
-const ReceiveTimeout = 30 * time.Second
+// ChunkTimeout bounds how long a server may take to send or to take one chunk of a bundle. It may be waiting for its disk.
+const ChunkTimeout = 30 * time.Second
 
 // Receive downloads a bundle and its signature from a server. The caller must
 // verify both.
 func Receive(ctx context.Context, from modulesvc.ModulesClient, req *modulev1.PullRequest) (raw, signature []byte, err error) {
-	ctx, cancel := context.WithTimeout(ctx, ReceiveTimeout)
-	defer cancel()
+	ctx, watchdog := chunks.Watch(ctx, ChunkTimeout)
+	defer watchdog.Stop()
 	stream, err := from.Pull(ctx, req)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, watchdog.Heard(err)
 	}
 	raw, err = io.ReadAll(io.LimitReader(chunks.Reader(func() ([]byte, error) {
 		m, err := stream.Recv()
 		if len(m.GetSignature()) > 0 {
 			signature = m.GetSignature()
 		}
-		return m.GetData(), err
+		return m.GetData(), watchdog.Heard(err)
 	}), MaxSize+1))
 	return raw, signature, err
 }
