@@ -19,6 +19,7 @@ import (
 	"trivet/cluster/consensus/logstore"
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
 )
 
 // ErrInUse means that a process has the directory open.
@@ -27,7 +28,7 @@ var ErrInUse = errors.New("the data directory is in use: stop the server first")
 // Recover backs up dir, calls [replica.Recover] and returns the backup's path, which is beside dir if there is room.
 func Recover(ctx context.Context, dir string, r replica.Recovery, now time.Time) (backup string, err error) {
 	dir = filepath.Clean(dir)
-	backup = dir + ".backup-" + now.UTC().Format("20060102T150405Z")
+	backup = nameBackup(dir, now)
 	err = copyDataDir(ctx, dir, backup)
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		// A full disk may be the reason for the recovery.
@@ -41,8 +42,17 @@ func Recover(ctx context.Context, dir string, r replica.Recovery, now time.Time)
 	return backup, replica.Recover(dir, r)
 }
 
-// copyDataDir copies an unused data directory to a new path. It removes a partial
-// copy.
+// nameBackup returns an unused path beside dir. An interrupted recovery may be repeated within the same second.
+func nameBackup(dir string, now time.Time) string {
+	for ; ; now = now.Add(time.Second) {
+		path := dir + ".backup-" + now.UTC().Format("20060102T150405Z")
+		if _, err := os.Lstat(path); err != nil {
+			return path
+		}
+	}
+}
+
+// copyDataDir copies an unused data directory to a new path. The copy gets that name only when it is complete.
 func copyDataDir(ctx context.Context, from, to string) (err error) {
 	if _, err := os.Stat(filepath.Join(from, "server-id")); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %s", replica.ErrNoState, from)
@@ -56,13 +66,14 @@ func copyDataDir(ctx context.Context, from, to string) (err error) {
 			err = errors.Join(err, f.Close())
 		}
 	}()
-	if err := os.Mkdir(to, 0o700); err != nil {
+	partial := to + ".partial"
+	if err := errors.Join(os.RemoveAll(partial), os.Mkdir(partial, 0o700)); err != nil {
 		return fmt.Errorf("copy the data directory: %w", err)
 	}
-	if err := copyTree(ctx, from, to); err != nil {
-		return errors.Join(fmt.Errorf("copy the data directory: %w", err), os.RemoveAll(to))
+	if err := copyTree(ctx, from, partial); err != nil {
+		return errors.Join(fmt.Errorf("copy the data directory: %w", err), os.RemoveAll(partial))
 	}
-	return nil
+	return fsutil.Rename(partial, to)
 }
 
 // copyTree copies the files that hold state from one directory into another, which must exist.

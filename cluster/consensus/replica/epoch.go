@@ -3,7 +3,6 @@
 package replica
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -74,22 +73,6 @@ type repair struct {
 	Operator Operator `json:"operator"`
 }
 
-func loadRepair(dir string) (r repair, err error) {
-	raw, err := os.ReadFile(filepath.Join(dir, repairFile))
-	if err == nil {
-		err = json.Unmarshal(raw, &r)
-	}
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return r, fmt.Errorf("load %s: %w", filepath.Join(dir, repairFile), err)
-	}
-	return r, nil
-}
-
-func (r repair) save(dir string) error {
-	raw, _ := json.Marshal(r) // cannot fail for these types
-	return fsutil.WriteFile(filepath.Join(dir, repairFile), raw, 0o600)
-}
-
 // PendingRepair reports whether the state has yet to revoke the users' certificates after a recovery,
 // and returns the operator to spare.
 func (r *Replica) PendingRepair() (_ Operator, pending bool) {
@@ -134,8 +117,9 @@ func checkNotDropped(dir string) error {
 func droppedError(dir, by string) error {
 	if name, denied := strings.CutSuffix(by, deniedMarker); denied {
 		return errs.Errorf(codes.FailedPrecondition, "%s reports that this server is denied", name).
-			WithHint(`empty %s, and follow "Replace a server" in docs/guides/upgrade.md`, dir)
+			WithHint(`move %s aside, and follow "Replace a server" in docs/guides/upgrade.md`, dir)
 	}
 	return errs.Errorf(codes.FailedPrecondition, "the cluster was recovered on %s without this server", by).
-		WithHint("to add it again, empty %s and start it with `join` in its configuration", dir)
+		WithHint("to add it again, move %s aside and start it with `join` in its configuration; "+
+			"keep that directory while you may need the writes that the recovery has lost", dir)
 }

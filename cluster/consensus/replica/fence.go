@@ -28,17 +28,23 @@ func loadFenced(dir string) ([]string, error) {
 	return strings.Fields(string(raw)), nil
 }
 
-// fenceDropped adds the servers that are not in next to fencedFile.
-func fenceDropped(dir string, servers []raft.Server, next raft.Configuration) error {
+// listDropped returns the IDs of the servers that are not in next.
+func listDropped(servers []raft.Server, next raft.Configuration) (ids []string) {
+	for _, s := range servers {
+		if !hasServer(next, s.ID) {
+			ids = append(ids, string(s.ID))
+		}
+	}
+	return ids
+}
+
+// addFenced adds IDs to fencedFile.
+func addFenced(dir string, added []string) error {
 	ids, err := loadFenced(dir)
 	if err != nil {
 		return err
 	}
-	for _, s := range servers {
-		if !hasServer(next, s.ID) && !slices.Contains(ids, string(s.ID)) {
-			ids = append(ids, string(s.ID))
-		}
-	}
+	ids = slices.Compact(slices.Sorted(slices.Values(append(ids, added...))))
 	if err := fsutil.WriteFile(filepath.Join(dir, fencedFile), []byte(strings.Join(ids, "\n")+"\n"), 0o600); err != nil {
 		return fmt.Errorf("write fenced servers: %w", err)
 	}
@@ -50,7 +56,7 @@ func hasServer(conf raft.Configuration, id raft.ServerID) bool {
 }
 
 // isFenced reports whether a recovery dropped the server. A listed server can be a
-// member if the recovery was interrupted, or if an operator added it again.
+// member if an operator added it again.
 func (b *addressBook) isFenced(id raft.ServerID) bool {
 	if !slices.Contains(b.fenced, string(id)) {
 		return false

@@ -64,6 +64,9 @@ func openOffline(dataDir string) (*offline, error) {
 	if err == nil && !state {
 		err = fmt.Errorf("%w: %s", ErrNoState, dataDir)
 	}
+	if err == nil {
+		err = settleRecovery(dataDir, o.store, o.snaps)
+	}
 	if err != nil {
 		return nil, errors.Join(err, o.close())
 	}
@@ -92,13 +95,18 @@ type Recovery struct {
 // The server then refuses Raft connections from the members that it has dropped, and raises
 // the restore epoch, so that nodes and clients refuse them too.
 //
-// A crash leaves either the old or the new configuration.
+// After a crash, all of that has happened or none of it. Repeating the call completes it.
 func Recover(dataDir string, r Recovery) (err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
 		return fmt.Errorf("recover: %w", err)
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
+	done, err := loadJSON[plan](filepath.Join(dataDir, donePlanFile))
+	hasSkipped := len(r.Skip) > 0 && slices.Equal(done.Skipped, r.Skip)
+	if err != nil || (hasSkipped && len(r.Members) == 0) {
+		return err
+	}
 	known, latest, err := o.listKnownServers()
 	if err != nil {
 		return fmt.Errorf("recover: %w", err)
@@ -107,40 +115,57 @@ func Recover(dataDir string, r Recovery) (err error) {
 	if err != nil {
 		return fmt.Errorf("recover %s: %w", dataDir, err)
 	}
-	revoke, operator := r.Revoke || !keepsMajority(latest, conf), Operator{}
-	if revoke && r.Operator != nil {
-		cluster, _ := os.ReadFile(filepath.Join(dataDir, clusterFile)) // no identity belongs to a cluster without a name
-		if operator, err = r.Operator(strings.TrimSpace(string(cluster))); err != nil {
+	p := plan{Dropped: listDropped(known, conf), Skipped: r.Skip}
+	// The server has not run since a recovery that may have been interrupted before it could say so.
+	isRepeated := done.Operator != nil && o.endsWith(done.Snapshot)
+	if r.Revoke || isRepeated || !keepsMajority(latest, conf) {
+		if p.Operator, err = r.chooseOperator(dataDir); err != nil {
 			return err
 		}
 	}
+	a := newReplayer(dataDir, p)
+	a.sameMembers = len(r.Members) == 0
+	if !hasSkipped {
+		a.skip = r.Skip
+	}
+	if err := o.recover(a, conf); err != nil {
+		return fmt.Errorf("recover: %w", err)
+	}
+	return nil
+}
+
+// endsWith reports whether nothing has been stored since the snapshot with the given ID.
+func (o *offline) endsWith(snapshot string) bool {
+	latest := o.snaps.Latest()
+	last, err := o.store.LastIndex()
+	return err == nil && latest != nil && latest.ID == snapshot && last <= latest.Index
+}
+
+// recover replays the log into a, and stores the result with the given configuration.
+func (o *offline) recover(a *replayer, conf raft.Configuration) (err error) {
 	if o.store.Full() {
 		makeRoom(o.store, o.snaps)
 	}
-	if err := fenceDropped(dataDir, known, conf); err != nil {
-		return fmt.Errorf("recover: %w", err)
-	}
-	machine := fsm.New(fsm.Options{RingSize: 1})
-	a := &replayer{adapter: &adapter{machine: machine, applied: new(waitList), haltChanged: func(*Halt) {}}, skip: r.Skip}
-	a.sameMembers = len(r.Members) == 0
-	a.lastApplied, err = loadNumber(filepath.Join(dataDir, appliedFile))
+	a.lastApplied, err = loadNumber(filepath.Join(a.dataDir, appliedFile))
 	if err != nil {
-		return fmt.Errorf("recover: %w", err)
+		return err
 	}
 	_, trans := raft.NewInmemTransport("")
 	cfg := Config{Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	if err := raft.RecoverCluster(cfg.raftConfig(raft.ServerID(o.id.id), nil), a, o.store, o.store, o.snaps, trans, conf); err != nil {
-		return fmt.Errorf("recover: %w", cmp.Or(a.refusal, err))
+		return cmp.Or(a.refusal, err)
 	}
-	// The lost servers may have reached epochs that this one missed. The Unix time exceeds them.
-	epoch := max(machine.Root().Meta().GetRestoreEpoch()+1, uint64(time.Now().Unix()))
-	if revoke {
-		err = repair{epoch, operator}.save(dataDir)
+	return settleRecovery(a.dataDir, o.store, o.snaps)
+}
+
+// chooseOperator returns the operator whose certificates outlast the recovery.
+func (r Recovery) chooseOperator(dataDir string) (*Operator, error) {
+	if r.Operator == nil {
+		return new(Operator), nil
 	}
-	if err := errors.Join(err, beginEpoch(dataDir, epoch)); err != nil {
-		return fmt.Errorf("recover: %w", err)
-	}
-	return nil
+	cluster, _ := os.ReadFile(filepath.Join(dataDir, clusterFile)) // no identity belongs to a cluster without a name
+	operator, err := r.Operator(strings.TrimSpace(string(cluster)))
+	return &operator, err
 }
 
 // chooseConfiguration returns the configuration of server self, which has had latest until now.
@@ -177,7 +202,9 @@ func keepsMajority(servers []raft.Server, next raft.Configuration) bool {
 // find all of them, but yields a snapshot only if those are the entries that the operator has named.
 type replayer struct {
 	*adapter
-	skip []uint64
+	dataDir string
+	plan    plan
+	skip    []uint64
 	// lastApplied is the content of appliedFile.
 	lastApplied uint64
 	sameMembers bool
@@ -185,6 +212,11 @@ type replayer struct {
 	failed []*Halt
 	// refusal is the error of Snapshot, which Raft does not wrap.
 	refusal error
+}
+
+func newReplayer(dataDir string, p plan) *replayer {
+	machine := fsm.New(fsm.Options{RingSize: 1})
+	return &replayer{adapter: &adapter{machine: machine, applied: new(waitList), haltChanged: func(*Halt) {}}, dataDir: dataDir, plan: p}
 }
 
 // Apply implements raft.FSM.
@@ -214,7 +246,10 @@ func (r *replayer) Snapshot() (raft.FSMSnapshot, error) {
 	if r.refusal != nil {
 		return nil, r.refusal
 	}
-	return r.adapter.Snapshot()
+	// The lost servers may have reached epochs that this one missed. The Unix time exceeds them.
+	r.plan.Epoch = max(r.machine.Root().Meta().GetRestoreEpoch()+1, uint64(time.Now().Unix()))
+	snapshot, err := r.adapter.Snapshot()
+	return plannedSnapshot{snapshot, r.dataDir, r.plan}, err
 }
 
 func (r *replayer) checkSkipped() error {

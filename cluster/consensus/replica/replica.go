@@ -24,8 +24,8 @@ import (
 const (
 	raftDir       = "raft"
 	snapshotsKept = 2
-	// transportTimeout bounds one Raft RPC; a stopped peer makes calls hang that
-	// long.
+	// transportTimeout bounds one Raft RPC, unless the stream layer extends it; a stopped
+	// peer makes calls hang that long.
 	transportTimeout = 10 * time.Second
 	transportPool    = 3
 	leaderSlots      = 8
@@ -105,9 +105,6 @@ func Open(cfg Config) (*Replica, error) {
 	if err := checkCluster(cfg.DataDir, cfg.Cluster); err != nil {
 		return nil, err
 	}
-	if err := checkNotDropped(cfg.DataDir); err != nil {
-		return nil, err
-	}
 	store, err := openLog(cfg, dir)
 	if err != nil {
 		return nil, err
@@ -125,14 +122,12 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	if err != nil {
 		return nil, err
 	}
-	if stored, err := snaps.List(); err == nil && len(stored) == 0 {
-		if err := undoPartialBootstrap(cfg.DataDir, &self, store); err != nil {
-			return nil, fmt.Errorf("undo an interrupted bootstrap in %s: %w", dir, err)
-		}
+	if err := settleInterrupted(cfg.DataDir, &self, store, snaps); err != nil {
+		return nil, errors.Join(err, snaps.Close())
 	}
 	fenced, fencedErr := loadFenced(cfg.DataDir)
 	epoch, epochErr := loadEpoch(cfg.DataDir)
-	repair, repairErr := loadRepair(cfg.DataDir)
+	repair, repairErr := loadJSON[repair](filepath.Join(cfg.DataDir, repairFile))
 	if err := errors.Join(fencedErr, epochErr, repairErr); err != nil {
 		return nil, err
 	}
@@ -197,6 +192,19 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.confirmations = NewRounds(r.confirmLeadership)
 	r.startLoops(ctx)
 	return r, nil
+}
+
+// settleInterrupted undoes or completes what a crash has interrupted. It fails if the server must not start.
+func settleInterrupted(dataDir string, self *identity, store *logstore.Store, snaps *logstore.Snapshots) error {
+	if stored, err := snaps.List(); err == nil && len(stored) == 0 {
+		if err := undoPartialBootstrap(dataDir, self, store); err != nil {
+			return fmt.Errorf("undo an interrupted bootstrap in %s: %w", dataDir, err)
+		}
+	}
+	if err := settleRecovery(dataDir, store, snaps); err != nil {
+		return err
+	}
+	return checkNotDropped(dataDir)
 }
 
 func (r *Replica) startLoops(ctx context.Context) {
