@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"math"
 	"os"
@@ -40,6 +41,8 @@ const (
 	// writeBytes is the size of a write, before each of which the disk is measured.
 	writeBytes  = 256 << 10
 	saveTimeout = 10 * time.Minute
+	// keptSuffix ends the name of an earlier cluster's last snapshot.
+	keptSuffix = ".kept"
 	// maxPause bounds the time until a failure is retried or a deleted file is noticed.
 	maxPause = time.Minute
 )
@@ -72,6 +75,7 @@ type Scheduler struct {
 	schedule Schedule
 	server   string
 	save     func(context.Context, io.Writer) (archive.Meta, error)
+	lineage  func() string
 	log      *slog.Logger
 	dataDir  string
 	measure  func(dir string) health.Disk
@@ -84,6 +88,7 @@ type Scheduler struct {
 func NewScheduler(s *Service, schedule Schedule) *Scheduler {
 	return &Scheduler{
 		schedule: schedule, server: s.Server.Name, save: s.Save, log: s.Logger, dataDir: s.DataDir, measure: health.MeasureDisk,
+		lineage: func() string { return s.Machine.Root().Lineage() },
 	}
 }
 
@@ -145,6 +150,11 @@ func (s *Scheduler) saveIfDue(ctx context.Context, now time.Time) (next time.Tim
 	if len(files) > 0 {
 		next = files[len(files)-1].CreatedAt.Add(s.schedule.Interval)
 	}
+	if !now.Before(next) {
+		if err := s.keepIfForeign(findNewestComplete(files)); err != nil {
+			return next, err
+		}
+	}
 	files = slices.Concat(misdated, files)
 	dropOldest := func() bool {
 		// The newest complete snapshot stays until another has replaced it.
@@ -164,6 +174,26 @@ func (s *Scheduler) saveIfDue(ctx context.Context, now time.Time) (next time.Tim
 	}
 	// Pruning after a failure too lets a lower Retain free a full disk.
 	return next.Round(0), errors.Join(err, s.prune(files))
+}
+
+// keepIfForeign gives f a second name, which is never pruned, if it is a snapshot of another lineage. New servers
+// would otherwise displace the last snapshot of the lost ones with their own, empty ones.
+func (s *Scheduler) keepIfForeign(f File) error {
+	file, err := os.Open(f.Path)
+	if err != nil {
+		return nil // there is none
+	}
+	defer file.Close()
+	a, err := archive.Open(file)
+	if errors.Is(err, archive.ErrDamaged) || (err == nil && a.Snapshot.Root().Lineage() == s.lineage()) {
+		return nil
+	}
+	kept := f.Path + keptSuffix
+	if err := os.Link(f.Path, kept); err != nil && !errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("keep the snapshot of an earlier cluster: %w", err)
+	}
+	s.log.Warn("keeping the last snapshot of an earlier cluster until it is deleted by hand", "file", kept)
+	return nil
 }
 
 // writeFile saves a snapshot, which gets its name only when it is durable and verified.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -18,6 +19,38 @@ import (
 	"trivet/internal/module/modbundle"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
+
+var emptyLineage = fsm.New(fsm.Options{}).Root().Lineage
+
+func TestNewClusterKeepsLastSnapshotOfOldOne(t *testing.T) {
+	dir, start := t.TempDir(), time.Now()
+	s := &Scheduler{schedule: Schedule{Interval: time.Hour, Retain: 2, Dir: dir}, server: "s", log: slog.New(slog.DiscardHandler)}
+	var m *fsm.Machine
+	s.measure, s.lineage = health.MeasureDisk, func() string { return m.Root().Lineage() }
+	s.save = func(_ context.Context, w io.Writer) (archive.Meta, error) {
+		return archive.Write(w, m.Snapshot(), archive.Origin{})
+	}
+	var want []string
+	for hour := range 10 {
+		if hour == 0 || hour == 3 {
+			m = fsm.New(fsm.Options{})
+			op := &commandv1.InitCluster{ClusterId: "c", DedupeKey: slices.Repeat([]byte{byte(hour)}, 32)}
+			found := &commandv1.Command{Version: 1, Op: &commandv1.Command_InitCluster{InitCluster: op}}
+			if _, err := m.Apply(fsm.Position{Index: 1, Term: 1}, &commandv1.Entry{Commands: []*commandv1.Command{found}}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := s.saveIfDue(t.Context(), start.Add(time.Duration(hour)*time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+		if files, _ := List(dir); hour == 2 {
+			want = []string{files[len(files)-1].Path + keptSuffix}
+		}
+	}
+	if got, _ := filepath.Glob(filepath.Join(dir, "*"+keptSuffix)); !slices.Equal(got, want) {
+		t.Errorf("kept %q, want %q", got, want)
+	}
+}
 
 func TestSchedule(t *testing.T) {
 	dir, start := t.TempDir(), time.Now().Truncate(time.Second)
@@ -46,7 +79,7 @@ func TestSchedule(t *testing.T) {
 			meta.Bundles = []archive.Bundle{{Missing: step.lost}}
 			return meta, err
 		}
-		s.measure = health.MeasureDisk
+		s.measure, s.lineage = health.MeasureDisk, emptyLineage
 		if step.full {
 			s.measure = func(string) health.Disk { return health.Disk{Total: 1 << 30} }
 		}
@@ -81,6 +114,7 @@ func TestSnapshotsMakeRoom(t *testing.T) {
 	} {
 		dir, start := t.TempDir(), time.Now()
 		s := &Scheduler{schedule: Schedule{Interval: time.Hour, Retain: 20, Dir: dir}, server: "s", log: slog.New(slog.DiscardHandler)}
+		s.lineage = emptyLineage
 		if tc.sharesDisk {
 			s.dataDir = dir
 		}
