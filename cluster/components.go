@@ -26,6 +26,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/cluster/serverhealth"
 	"trivet/fsm"
+	"trivet/internal/auth/provision"
 	"trivet/internal/health"
 	"trivet/internal/limit"
 	"trivet/internal/log/logqueue"
@@ -149,8 +150,8 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
 	s.leader = newLeaderRunner(leaderConfig{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
-		HasServed: s.hasServed(),
-		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
+		HasServed: s.hasServed(), ReissuedAt: provision.ReadReissued(cfg.Source.Dir()),
+		Server: s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
 	s.watch = deathwatch.New(deathwatch.Config{
 		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, Logger: s.log,
@@ -161,16 +162,15 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	})
 	s.backup = &backup.Service{
 		Server: s.local.Identity, Version: cfg.Version, DataDir: cfg.DataDir,
-		Machine: s.machine, Raft: s.replica, Reader: s.engine, Router: s.dir, OnRestore: s.leader.Restart, Logger: s.log,
-		RequireVersion: s.engine.RequireVersion,
-		VerifyKeys:     func(saved *fsm.Root) error { return s.sealer.VerifySnapshot(saved, cfg.Source.Credentials().RootPEM()) },
+		Machine: s.machine, Core: s.engine, CheckRevoked: identity.CheckRevoked, Logger: s.log,
+		VerifyKeys: func(saved *fsm.Root) error { return s.sealer.VerifySnapshot(saved, cfg.Source.Credentials().RootPEM()) },
 	}
 	s.wireChecks()
 
 	watchers := s.ports.Mux.ALPN(peers.ALPNWatch)
 	s.tasks = append(s.tasks,
 		s.discovery.Run, s.integrity.Run, registrar.Run, s.membership.Run,
-		s.leader.Run, s.watchMembers, s.trimAudit,
+		s.leader.Run, s.leader.RestartAfterRestores, s.watchMembers, s.trimAudit,
 		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
 		func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) },
 	)

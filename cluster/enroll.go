@@ -9,6 +9,9 @@ package cluster
 import (
 	"context"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/auth/roles"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -20,6 +23,8 @@ type enrollService struct {
 	operatorsvc.UnimplementedEnrollmentServer
 	authority *identity.Authority
 	guard     *roles.Guard
+	// describe returns the headers of a renewal.
+	describe func() metadata.MD
 }
 
 // Enroll exchanges a token for a certificate.
@@ -29,6 +34,7 @@ func (s *enrollService) Enroll(ctx context.Context, req *operatorv1.EnrollReques
 
 // Renew issues a new certificate for the caller.
 func (s *enrollService) Renew(ctx context.Context, req *operatorv1.RenewRequest) (*operatorv1.EnrollResponse, error) {
+	_ = grpc.SetHeader(ctx, s.describe()) // it fails only if the call has ended
 	return s.authority.Renew(ctx, roles.Caller(ctx), roles.Certificate(ctx), req.GetCsr())
 }
 

@@ -47,6 +47,8 @@ type leaderConfig struct {
 	Supersede bool
 	// HasServed is set if the server's credentials are known to have served a cluster.
 	HasServed bool
+	// ReissuedAt is the result of [provision.ReadReissued] for them.
+	ReissuedAt int64
 }
 
 // A leaderRunner starts and stops the leader's actors as leadership changes.
@@ -103,12 +105,27 @@ func (r *leaderRunner) report(f failure) {
 	}
 }
 
-// Restart schedules a restart of the actors after the state has been replaced.
+// RestartAfterRestores restarts the actors whenever the state has been replaced, until ctx is done.
 // As after a failover, every session gets a full expiry period.
-func (r *leaderRunner) Restart() {
-	select {
-	case r.restart <- struct{}{}:
-	default:
+func (r *leaderRunner) RestartAfterRestores(ctx context.Context) {
+	root := r.cfg.Machine.Root()
+	cursor := r.cfg.Machine.WatchFrom(root)
+	noEvent := func(*fsm.Root, fsm.Event) bool { return false } // a replacement wakes every cursor
+	for {
+		select {
+		case <-cursor.WaitFor("", noEvent):
+		case <-ctx.Done():
+			return
+		}
+		previous := root.Epoch()
+		root = cursor.Next().Root
+		if root.Epoch() == previous {
+			continue
+		}
+		select {
+		case r.restart <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -228,7 +245,9 @@ func (r *leaderRunner) initCluster(ctx context.Context) error {
 		op.RestoreEpoch = uint64(time.Now().Unix())
 	} else {
 		// Outside Kubernetes, the CA may have had other servers, with their own denials.
-		op.Distrust = &commandv1.Distrust{Founding: true, SparesOffline: !r.cfg.HasServed}
+		op.Distrust = &commandv1.Distrust{
+			Founding: true, LimitsOperators: true, SparesOffline: !r.cfg.HasServed, OperatorCutoff: r.cfg.ReissuedAt,
+		}
 	}
 	results, err := r.cfg.Raft.Propose(ctx, []*commandv1.Command{{
 		Version: 1, ExpectedTerm: r.term, // no server has said yet what it supports

@@ -128,7 +128,9 @@ func (s *Server) processClients() ([]processsvc.ProcessesClient, error) {
 // sweepBundles periodically deletes unused bundles until ctx is done.
 func (s *Server) sweepBundles(ctx context.Context) {
 	for tick.Wait(ctx, bundleSweepInterval) == nil {
-		if s.IsLeader() && len(s.machine.Root().ExpiredBundles(time.Now().UnixNano())) > 0 {
+		root, now := s.machine.Root(), time.Now().UnixNano()
+		hasExpired := len(root.ExpiredBundles(now)) > 0 || root.HasAbandonedUpload(now)
+		if s.IsLeader() && hasExpired {
 			expire := &commandv1.Command{Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}
 			_, _ = s.engine.Propose(ctx, "", nil, expire) // the next round tries again
 		}

@@ -9,10 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/auth/identity"
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
@@ -20,6 +23,7 @@ import (
 	"trivet/internal/health"
 	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -28,6 +32,10 @@ const forkInterval = time.Second
 
 // servedFile, in a server's credentials directory, shows that the CA has had a cluster.
 const servedFile = "served"
+
+// foundingHint is for an operator of servers that have taken the place of others.
+const foundingHint = "run `trivet admin snapshot restore FILE --force`; to start empty instead, " +
+	"issue new credentials for an operator with `trivet admin ca init`, and write a policy with them"
 
 // wireRepair starts what brings lost denials back.
 func (s *Server) wireRepair() {
@@ -72,9 +80,11 @@ func (s *Server) checkLostWrites() health.Check {
 // checkFounding warns while new servers have taken the place of others, and have no policy yet.
 func (s *Server) checkFounding() health.Check {
 	c, root := health.Check{Name: "denials", Level: health.OK, Message: "no earlier state is known to be missing"}, s.machine.Root()
-	if d := root.Meta().GetDistrust(); d.GetFounding() && !d.GetSparesOffline() && root.Len(fsm.TablePolicies) == 0 {
+	d := root.Meta().GetDistrust()
+	hadCluster := !d.GetSparesOffline() || d.GetOperatorCutoff() != 0
+	if d.GetFounding() && hadCluster && root.Len(fsm.TablePolicies) == 0 {
 		c.Level, c.Message = health.Warning, "the servers are new, and lack the policies and denials of the earlier ones"
-		c.Hint = "run `trivet admin snapshot restore FILE --force` before you create tokens, or write a policy to start empty"
+		c.Hint = foundingHint
 	}
 	return c
 }
@@ -127,6 +137,29 @@ func (s *Server) admitUser(user pki.ID) error {
 		return s.denials.Admit(user)
 	}
 	return nil
+}
+
+// repairMethods are the prefixes of the calls that lead to a restore.
+var repairMethods = []string{
+	"/grpc.",
+	"/" + operatorsvc.Enrollment_ServiceDesc.ServiceName + "/",
+	operatorsvc.Operator_GetRevocations_FullMethodName,
+	operatorsvc.Operator_Status_FullMethodName,
+	operatorsvc.Operator_Diagnose_FullMethodName,
+	operatorsvc.Operator_RestoreSnapshot_FullMethodName,
+}
+
+// admitOperator returns an error if new servers admit the caller only to restore them, and method is for something else.
+func (s *Server) admitOperator(ctx context.Context, method string) error {
+	caller := roles.Caller(ctx)
+	if caller.Role != pki.RoleOperator || !identity.MayOnlyRestore(s.machine.Root(), caller, roles.Certificate(ctx)) {
+		return nil
+	}
+	if slices.ContainsFunc(repairMethods, func(prefix string) bool { return strings.HasPrefix(method, prefix) }) {
+		return nil
+	}
+	return errs.Errorf(codes.PermissionDenied, "the servers are newer than your certificate, and cannot know whether %s was denied", caller).
+		WithHint("%s", foundingHint)
 }
 
 // checkRecovered returns an error from a recovery until it has revoked the users' certificates.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"trivet/cluster"
-	"trivet/fsm"
+	"trivet/cluster/backup"
 	"trivet/internal/auth/pki"
 	"trivet/internal/health"
 	"trivet/internal/module/modbundle"
@@ -116,7 +116,7 @@ func TestLostBundleIsReportedAndBlocksNothing(t *testing.T) {
 	must(t, os.Remove(bundlePath(first, raw)))
 	awaitCheck(t, first, "bundles", health.Critical, "no server has exec-snoop 1.0.0")
 
-	restored, err := first.Server.Backup().Restore(f.ctx, bytes.NewReader(saveSnapshot(t, first)), fsm.RestoreOptions{})
+	restored, err := first.Server.Backup().Restore(f.ctx, bytes.NewReader(saveSnapshot(t, first)), backup.RestoreOptions{})
 	if missing := restored.GetMissingBundles(); err != nil || len(missing) != 1 || !strings.HasPrefix(missing[0], "exec-snoop 1.0.0") {
 		t.Errorf("Restore() = %v, %v; want the lost bundle named", restored, err)
 	}

@@ -23,12 +23,20 @@ const memberTimeout = 10 * time.Second
 
 // describeAccess returns the health check headers that keep nodes and clients current.
 func (s *Server) describeAccess() metadata.MD {
-	if !s.monitor.Decide().RenewLeases {
-		return nil
-	}
 	root := s.machine.Root()
-	return metadata.Pairs(serverpool.RevocationsKey, s.verifier.Version(), serverpool.LeaseKey, grants.AccessLease(root).String(),
-		serverpool.EpochKey, fmt.Sprint(root.Lineage(), " ", root.Meta().GetRestoreEpoch()))
+	header := metadata.Pairs(serverpool.OriginKey, root.Origin())
+	if s.monitor.Decide().RenewLeases {
+		header.Set(serverpool.RevocationsKey, s.verifier.Version())
+		header.Set(serverpool.LeaseKey, grants.AccessLease(root).String())
+		header.Set(serverpool.EpochKey, fmt.Sprint(root.Lineage(), " ", root.Meta().GetRestoreEpoch()))
+	}
+	return header
+}
+
+// describeCluster returns the headers by which a caller recognizes its cluster.
+func (s *Server) describeCluster() metadata.MD {
+	members, _ := s.discovery.ListMembers()
+	return metadata.Join(s.describeAccess(), metadata.MD{serverpool.MembersKey: members})
 }
 
 // describeMembers returns the members, and whether nodes and clients should prefer other servers.

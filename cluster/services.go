@@ -186,7 +186,6 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Raft:         s.replica,
 		Monitor:      s.monitor,
 		DeathWatch:   s.watch,
-		Restore:      s.backup.RestoreForwarded,
 		QueryAgent:   svc.dns.Query,
 		StageSealKey: s.sealer.Stage,
 		States:       integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.integrity},
@@ -216,7 +215,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		s.moduleAgents.register(g)
 	}
 	registerEnrollment := func(g grpc.ServiceRegistrar) {
-		operatorsvc.RegisterEnrollmentServer(g, &enrollService{authority: s.authority, guard: svc.guard})
+		operatorsvc.RegisterEnrollmentServer(g, &enrollService{authority: s.authority, guard: svc.guard, describe: s.describeCluster})
 	}
 
 	h := listener.Handlers{
@@ -244,6 +243,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Gatherer: svc.metrics,
 
 		AdmitUser:     s.admitUser,
+		AdmitCall:     s.admitOperator,
 		AccessHeaders: s.describeAccess,
 		RefuseCopy:    nodes.RefuseCopy,
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cluster"
+	"trivet/cluster/backup"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
@@ -66,7 +67,7 @@ func TestRestoreSnapshot(t *testing.T) {
 	put("k", "after")
 	put("only-later", "x")
 	revision := c.Leader().Server.Root().Revision()
-	got, err := follower.Server.Backup().Restore(ctx, bytes.NewReader(archived), fsm.RestoreOptions{})
+	got, err := follower.Server.Backup().Restore(ctx, bytes.NewReader(archived), backup.RestoreOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,10 +146,10 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 	archived := saveSnapshot(t, f.Leader())
 	d := f.StartFresh(3)
 	damaged := bytes.Replace(archived, raw, make([]byte, len(raw)), 1)
-	if _, err := d.Leader().Server.Backup().Restore(ctx, bytes.NewReader(damaged), fsm.RestoreOptions{}); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
+	if _, err := d.Leader().Server.Backup().Restore(ctx, bytes.NewReader(damaged), backup.RestoreOptions{}); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
 		t.Errorf("Restore(damaged bundle) = %v, want INVALID_ARGUMENT: snapshot", err)
 	}
-	got, err := d.Followers()[0].Server.Backup().Restore(ctx, bytes.NewReader(archived), fsm.RestoreOptions{Operator: "spiffe://test/operator/op"})
+	got, err := d.Followers()[0].Server.Backup().Restore(ctx, bytes.NewReader(archived), backup.RestoreOptions{Operator: "spiffe://test/operator/op"})
 	if err != nil || got.GetBundles() != 1 || !got.GetRevocationsLost() {
 		t.Fatalf("Restore() = %v, %v; want one bundle and lost revocations", got, err)
 	}
@@ -165,7 +166,11 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 			t.Errorf("%s has %d intercepts, %d sessions", m.Name, root.Len(fsm.TableIntercepts), root.Len(fsm.TableSessions))
 		}
 	}
-	wait.Until(t, "old server rows are pruned", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
+	for _, m := range d.Servers {
+		if _, ok := m.Server.Root().Server(m.Server.ID()); !ok || m.Server.Root().Len(fsm.TableServers) != 3 {
+			t.Errorf("%s lacks its own row, or has those of the old servers", m.Name)
+		}
+	}
 }
 
 func TestRestoreWaitsForUpgrade(t *testing.T) {
@@ -176,7 +181,7 @@ func TestRestoreWaitsForUpgrade(t *testing.T) {
 	})
 	archived, follower := saveSnapshot(t, f.Leader()), f.Followers()[0].Server
 	must(t, follower.AnnounceCommandVersion(f.ctx, 1))
-	_, err := follower.Backup().Restore(f.ctx, bytes.NewReader(archived), fsm.RestoreOptions{})
+	_, err := follower.Backup().Restore(f.ctx, bytes.NewReader(archived), backup.RestoreOptions{})
 	if !errtest.Is(err, "FAILED_PRECONDITION: supports only version 1") {
 		t.Errorf("Restore() = %v, want a refusal that names the server", err)
 	}
@@ -194,7 +199,7 @@ func TestDamagedSnapshotChangesNothing(t *testing.T) {
 	for i := 0; i < len(archived); i += 97 {
 		bad := bytes.Clone(archived)
 		bad[i] ^= 0x10
-		if _, err := c.Servers[0].Server.Backup().Restore(ctx, bytes.NewReader(bad), fsm.RestoreOptions{}); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
+		if _, err := c.Servers[0].Server.Backup().Restore(ctx, bytes.NewReader(bad), backup.RestoreOptions{}); !errtest.Is(err, "INVALID_ARGUMENT: snapshot") {
 			t.Fatalf("byte %d of %d: %v", i, len(archived), err)
 		}
 	}

@@ -97,5 +97,8 @@ func (t *tx) tick(*commandv1.Tick) *commandv1.Result {
 	for _, row := range t.work.ExpiredBundles(t.now()) {
 		t.discardBundle(discardedBundle{row: row})
 	}
+	if t.work.HasAbandonedUpload(t.now()) {
+		t.dropParts()
+	}
 	return done()
 }

@@ -165,7 +165,7 @@ func TestRowSchema(t *testing.T) {
 		&commandv1.IdentityRow{}, &commandv1.TokenRow{}, &commandv1.ConfigRow{}, &commandv1.ServerRow{},
 		&commandv1.MetaRow{}, &commandv1.Result{}, &commandv1.KeyRow{}, &commandv1.PolicyRow{}, &commandv1.RemovalRow{},
 		&commandv1.BundleRow{}, &commandv1.ModuleRow{}, &commandv1.InstanceRow{}, &commandv1.RolloutRow{}, &commandv1.PreflightRow{},
-		&commandv1.RemovedNodeRow{}, &commandv1.QuestionRow{},
+		&commandv1.RemovedNodeRow{}, &commandv1.QuestionRow{}, &commandv1.PartRow{},
 	} {
 		describeSchema(m.ProtoReflect().Descriptor(), seen)
 	}

@@ -256,7 +256,7 @@ func genTokens(t *rapid.T, c *commandv1.Command) {
 }
 
 func genOthers(t *rapid.T, c *commandv1.Command) {
-	switch rapid.IntRange(0, 8).Draw(t, "other op") {
+	switch rapid.IntRange(0, 9).Draw(t, "other op") {
 	case 0:
 		c.Op = &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
 			ClusterId: genKey.Draw(t, "cluster"), DedupeKey: secretHash("key"),
@@ -286,5 +286,9 @@ func genOthers(t *rapid.T, c *commandv1.Command) {
 			SessionsPerIdentity: rapid.Uint32Range(0, 3).Draw(t, "sessions"), ConfigKeys: rapid.Uint32Range(0, 3).Draw(t, "keys"),
 			InterceptsPerIdentity: rapid.Uint32Range(0, 3).Draw(t, "intercepts"), AgentsPerNode: rapid.Uint32Range(0, 3).Draw(t, "agents"),
 		}}}
+	case 9:
+		c.Op = &commandv1.Command_StagePart{StagePart: &commandv1.StagePart{
+			Upload: genName.Draw(t, "upload"), Number: rapid.Uint32Range(0, 1).Draw(t, "part"), Data: []byte("part"),
+		}}
 	}
 }

@@ -11,8 +11,8 @@ import (
 // maxReigns bounds a History. A cluster has a few elections for each upgrade.
 const maxReigns = 256
 
-// restoredAway is the last index of a reign in which an operator has replaced the state. Writes go on until
-// the restore takes effect, and it discards them on purpose, so nothing is known until the next reign.
+// restoredAway is the last index of a reign in which a release before command version 3 has restored a backup.
+// That discarded entries on purpose, so nothing is known until the next reign.
 const restoredAway = math.MaxUint64
 
 // A reign is the run of entries that one leader has added to the log.

@@ -34,8 +34,6 @@ type Machine struct {
 	aside  *setAside
 	enc    *encoder
 	failed error
-	// replaced holds the credentials of the state before the latest Restore.
-	replaced atomic.Pointer[Root]
 }
 
 // New returns a machine with an empty state at revision 0.
@@ -71,6 +69,10 @@ func (m *Machine) Apply(pos Position, e *commandv1.Entry) ([]*commandv1.Result, 
 		m.failed = err
 		return nil, err
 	}
+	if m.work.epoch != m.Root().epoch {
+		m.publishReplaced()
+		return results, nil
+	}
 	root := m.work.publish(m.root.Load())
 	// The root changes under the locks of both rings.
 	m.ring.publish(root, made.events, made.replaced, func(root *Root) {
@@ -78,6 +80,13 @@ func (m *Machine) Apply(pos Position, e *commandv1.Entry) ([]*commandv1.Result, 
 	})
 	m.digests.add(root)
 	return results, nil
+}
+
+// publishReplaced publishes a working state that does not stem from the published one.
+func (m *Machine) publishReplaced() {
+	root := m.work.publish(newRoot())
+	m.ring.reset(root, func(root *Root) { m.sparse.reset(root, m.root.Store) })
+	m.digests.reset(root)
 }
 
 func (m *Machine) apply(

@@ -327,6 +327,7 @@ func TestRestoreResetsInstances(t *testing.T) {
 		t.Fatal(err)
 	}
 	root := r.m.Root()
+	r.index = root.Position().Index
 	if err := root.Verify(); err != nil {
 		t.Fatal(err)
 	}

@@ -11,8 +11,8 @@ import (
 )
 
 // CommandVersion is the highest command version that this build supports. Version 2 adds to the rules of
-// version 1, and is unambiguous; see [setAside].
-const CommandVersion uint32 = 2
+// version 1, and is unambiguous; see [setAside]. Version 3 restores a backup.
+const CommandVersion uint32 = 3
 
 // firstOp is the lowest field number of an operation in a command.
 const firstOp = 16
@@ -40,6 +40,8 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_PutServer]():    on(1, (*commandv1.Command).GetPutServer, (*tx).putServer),
 	reflect.TypeFor[*commandv1.Command_RemoveServer](): on(1, (*commandv1.Command).GetRemoveServer, (*tx).removeServer),
 	reflect.TypeFor[*commandv1.Command_SetLimits]():    on(1, (*commandv1.Command).GetSetLimits, (*tx).setLimits),
+	reflect.TypeFor[*commandv1.Command_StagePart]():    on(3, (*commandv1.Command).GetStagePart, (*tx).stagePart),
+	reflect.TypeFor[*commandv1.Command_RestoreState](): on(3, (*commandv1.Command).GetRestoreState, (*tx).restoreState),
 
 	reflect.TypeFor[*commandv1.Command_PutConfig]():    on(1, (*commandv1.Command).GetPutConfig, (*tx).putConfig),
 	reflect.TypeFor[*commandv1.Command_DeleteConfig](): on(1, (*commandv1.Command).GetDeleteConfig, (*tx).deleteConfig),

@@ -26,13 +26,10 @@ func (m *Machine) Restore(r io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
-	m.replaced.Store(m.Root().credentials())
 	m.migrated.Store(schema < SchemaVersion)
 	root.epoch = m.work.epoch + 1
 	m.work, m.failed = root, nil
-	published := root.publish(newRoot())
-	m.ring.reset(published, func(root *Root) { m.sparse.reset(root, m.root.Store) })
-	m.digests.reset(published)
+	m.publishReplaced()
 	return nil
 }
 

@@ -1,7 +1,7 @@
 package fsm
 
 import (
-	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"slices"
@@ -9,32 +9,47 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// RestoreOptions describe a restore.
-type RestoreOptions struct {
-	// NewKeys is set for servers with another root or keyring. It discards the snapshot's keys, tokens and sessions.
-	NewKeys bool
-	// Operator is the URI of who restores, and OperatorCutoff the generation of their certificate.
-	Operator       string
-	OperatorCutoff int64
+// restoreState replaces the state in one step, so a restore has happened on a quorum or has not happened.
+func (t *tx) restoreState(op *commandv1.RestoreState) *commandv1.Result {
+	if res := t.operatorOnly("the whole state"); res != nil {
+		return res
+	}
+	current := t.work
+	switch {
+	case op.GetUpload() != "" && op.GetUpload() == current.meta.GetRestoredUpload():
+		return done()
+	case op.GetIfRestoreEpoch() != current.meta.GetRestoreEpoch():
+		return withHint(errorf(commandv1.Code_CODE_ABORTED, "the cluster was restored or recovered meanwhile"), restoreAgain)
+	case !current.isStaging(op.GetUpload()):
+		return rejectDisplacedUpload()
+	}
+	saved, err := current.readParts()
+	if err != nil {
+		return invalid("read the uploaded state: %v", err)
+	}
+	if saved.meta.GetClusterId() != current.meta.GetClusterId() {
+		return invalid("the uploaded state is of cluster %q, not %q", saved.meta.GetClusterId(), current.meta.GetClusterId())
+	}
+	next := &tx{work: saved, enc: t.enc, cmd: t.cmd}
+	next.succeed(current, op)
+	if res := saved.checkServersAllowed(); res != nil {
+		return res
+	}
+	// Otherwise no server could load its next snapshot.
+	if err := saved.checkInvariants(); err != nil {
+		return errorf(commandv1.Code_CODE_INTERNAL, "%v", err)
+	}
+	*t.work = *saved
+	return done()
 }
 
-// Restored returns a copy of s prepared to replace the live state current. Its
-// restore epoch and revision exceed the values in both states, so that nodes and
-// watchers do not mistake it for stale data, and its time does not move backward.
-// All module instances are reset, because the nodes may have received other
-// assignments since s was taken. Revocations in current stay in force. If current
-// may have missed some, only the machines and the operator in o keep their certificates.
-func (s *Snapshot) Restored(current *Root, o RestoreOptions) (*Snapshot, error) {
-	// Decoding yields a mutable copy without touching the trees that readers share.
-	var buf bytes.Buffer
-	if _, err := s.WriteTo(&buf); err != nil {
-		return nil, err
-	}
-	root, _, err := readSnapshot(&buf)
-	if err != nil {
-		return nil, err
-	}
-	continuous := current.Continues(s.root)
+// succeed prepares a saved state, in t.work, to take the place of current. Its restore epoch and revision
+// exceed the values in both states, so that nodes and watchers do not mistake it for stale data, and its time
+// does not move backward. Revocations in current stay in force. If current may have missed some, only the
+// machines and the caller keep their certificates.
+func (t *tx) succeed(current *Root, op *commandv1.RestoreState) {
+	root := t.work
+	continuous, covered := current.Continues(root), current.HasDistrusted(root)
 	root.meta.Time = max(root.meta.GetTime(), current.meta.GetTime())
 	root.meta.ClockOffset = current.meta.GetClockOffset()
 	root.meta.RestoreEpoch = max(root.meta.GetRestoreEpoch(), current.meta.GetRestoreEpoch()) + 1
@@ -42,14 +57,13 @@ func (s *Snapshot) Restored(current *Root, o RestoreOptions) (*Snapshot, error) 
 		// Nodes may have seen epochs that neither state knows. The Unix time exceeds them.
 		root.meta.RestoreEpoch = max(root.meta.GetRestoreEpoch(), uint64(root.meta.GetTime()/1e9))
 	}
-	root.revision = max(root.revision, current.revision) + 1
-	// A node that saw a higher term of the old servers would reject the next entries.
-	root.position.Term = current.position.Term
-	root.history = current.history
-	root.history.current.last = restoredAway
+	root.meta.RestoredUpload = op.GetUpload()
+	root.revision = max(root.revision+1, current.revision)
+	root.epoch = current.epoch + 1
+	root.bounds = current.bounds
+	t.keepServers(current)
 
-	t := &tx{work: root, enc: newEncoder()}
-	covered := current.HasDistrusted(s.root)
+	// The nodes may have received other assignments since the state was saved.
 	for _, old := range slices.Collect(root.instances.all) {
 		row := edit(old)
 		row.State = instanceInit
@@ -58,15 +72,41 @@ func (s *Snapshot) Restored(current *Root, o RestoreOptions) (*Snapshot, error) 
 	for _, row := range slices.Collect(root.Questions) {
 		drop(t, &root.questions, row.GetId()) // nobody watches any more
 	}
+	t.dropParts()
 	t.keepIdentities(current, continuous)
 	t.keepTokens(current)
-	if o.NewKeys {
+	if op.GetNewKeys() {
 		t.replaceKeys(current)
 	} else {
 		t.keepKeys(current)
 	}
-	t.keepDistrust(current, continuous, covered, o)
-	return &Snapshot{root: root.publish(newRoot())}, nil
+	t.keepDistrust(current, continuous, covered, op)
+}
+
+// keepServers keeps what describes the servers and their log, which a restore does not change.
+func (t *tx) keepServers(current *Root) {
+	t.work.meta.Origin = current.Origin()
+	t.work.position = current.position
+	t.work.history = current.history
+	t.work.commandVersion = current.commandVersion
+	for _, row := range slices.Collect(t.work.Servers) {
+		drop(t, &t.work.servers, row.GetId())
+	}
+	for row := range current.Servers {
+		t.work.servers.set(t.enc, &t.work.sum, row.GetId(), row)
+	}
+}
+
+// checkServersAllowed rejects a state with which a server would be lost to the cluster.
+func (r *Root) checkServersAllowed() *commandv1.Result {
+	for server := range r.Servers {
+		name := roleServer + "/" + server.GetName()
+		if row, _ := r.Identity("spiffe://" + r.meta.GetClusterId() + "/" + name); row.GetDenied() {
+			return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "the snapshot denies %s, which is one of these servers", name),
+				"nothing was changed; replace that server with one of another name")
+		}
+	}
+	return nil
 }
 
 // HasDistrusted reports whether a repair has revoked the users' certificates since saved, so that another need not.
@@ -76,21 +116,19 @@ func (r *Root) HasDistrusted(saved *Root) bool {
 }
 
 // keepDistrust decides which of the users' certificates outlast a restore. covered is the result of [Root.HasDistrusted].
-func (t *tx) keepDistrust(current *Root, continuous, covered bool, o RestoreOptions) {
+func (t *tx) keepDistrust(current *Root, continuous, covered bool, op *commandv1.RestoreState) {
 	live, saved := current.meta.GetDistrust(), t.work.meta.GetDistrust()
-	if o.NewKeys || live.GetCutoff() >= saved.GetCutoff() {
+	if op.GetNewKeys() || live.GetCutoff() >= saved.GetCutoff() {
 		t.work.meta.Distrust = live
 	}
 	if continuous {
 		return
 	}
-	// Servers of version 1 would drop the field, and with it the revocation.
-	t.work.commandVersion = max(t.work.commandVersion, 2)
 	switch {
 	case covered:
 		t.revokeSavedTokens(current)
-	case !o.NewKeys:
-		t.distrustUsers(o.Operator, o.OperatorCutoff)
+	case !op.GetNewKeys():
+		t.distrustUsers(t.cmd.GetIdentity(), op.GetOperatorCutoff())
 	case !current.IsRepaired():
 		t.work.meta.Distrust = new(commandv1.Distrust) // the new CA has issued nothing that is older than the servers
 	}
@@ -101,6 +139,15 @@ func (t *tx) keepDistrust(current *Root, continuous, covered bool, o RestoreOpti
 func (r *Root) Lineage() string {
 	sum := sha256.Sum256(r.meta.GetDedupeKey())
 	return hex.EncodeToString(sum[:8])
+}
+
+// Origin identifies the bootstrap from which the servers' log descends, or is "" before that. Unlike the lineage,
+// no restore changes it. Servers of different origins are separate clusters, even with copies of one state.
+func (r *Root) Origin() string {
+	if r.meta.GetClusterId() == "" {
+		return ""
+	}
+	return cmp.Or(r.meta.GetOrigin(), r.Lineage())
 }
 
 // Continues reports whether r is known to have seen the revocations since saved. It is
@@ -224,27 +271,4 @@ func (r *Root) keysVersion() []int64 {
 		created, modified = max(created, row.GetCreatedAt()), max(modified, int64(row.GetModifyRevision()))
 	}
 	return []int64{created, modified}
-}
-
-// credentials returns the part of r that [Snapshot.Restored] reads from the live state.
-func (r *Root) credentials() *Root {
-	part := newRoot()
-	part.meta, part.revision, part.position, part.history = r.meta, r.revision, r.position, r.history
-	part.identities, part.tokens, part.keys, part.servers = r.identities, r.tokens, r.keys, r.servers
-	return part
-}
-
-// MissedRevocations returns nil unless identities, tokens or keys changed between seen
-// and the latest [Machine.Restore]. The result is only valid as an argument to
-// [Snapshot.Restored].
-func (m *Machine) MissedRevocations(seen *Root) *Root {
-	last := m.replaced.Load()
-	if last == nil {
-		return nil
-	}
-	rotated := seen.keys.rows.Len() > 0 && last.keys.rows != seen.keys.rows
-	if rotated || last.identities.rows != seen.identities.rows || last.tokens.rows != seen.tokens.rows {
-		return last
-	}
-	return nil
 }

@@ -2,22 +2,40 @@ package fsm
 
 import (
 	"bytes"
+	"fmt"
 	"testing"
 
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-func mustRestore(t *testing.T, saved *Snapshot, current *Root) *Snapshot {
+// listRestore returns the commands that restore saved in place of current.
+func listRestore(t *testing.T, upload string, saved *Snapshot, current *Root) []*commandv1.Command {
 	t.Helper()
-	restored, err := saved.Restored(current, RestoreOptions{})
+	commands, err := saved.Stage(upload)
 	if err != nil {
 		t.Fatal(err)
 	}
+	op := &commandv1.RestoreState{Upload: upload, IfRestoreEpoch: current.Meta().GetRestoreEpoch()}
+	return append(commands, &commandv1.Command{Op: &commandv1.Command_RestoreState{RestoreState: op}})
+}
+
+// reload returns a timeline that goes on from a snapshot of root.
+func reload(t *testing.T, root *Root) *timeline {
+	t.Helper()
 	var buf bytes.Buffer
-	if _, err := restored.WriteTo(&buf); err != nil {
+	if _, err := (&Snapshot{root}).WriteTo(&buf); err != nil {
 		t.Fatal(err)
 	}
-	return restoreFixture(t, buf.String()).m.Snapshot()
+	return &timeline{restoreFixture(t, buf.String()).m, t, root.Position().Term, int64(root.Position().Index)}
+}
+
+func mustRestore(t *testing.T, saved *Snapshot, current *Root) *Snapshot {
+	t.Helper()
+	l := reload(t, current)
+	for _, c := range listRestore(t, fmt.Sprint("upload-", l.seconds), saved, current) {
+		l.run(c)
+	}
+	return reload(t, l.Root()).Snapshot()
 }
 
 // A timeline is a cluster whose commands are a second apart.
@@ -36,13 +54,21 @@ func newTimeline(t *testing.T, term uint64, seconds int64) *timeline {
 	return l
 }
 
-func (l *timeline) run(c *commandv1.Command) {
+func (l *timeline) try(c *commandv1.Command) *commandv1.Result {
 	l.t.Helper()
 	l.seconds++
 	c.Version, c.Time = CommandVersion, l.seconds*1e9
 	res, err := l.Apply(Position{Term: l.term, Index: uint64(l.seconds)}, &commandv1.Entry{Commands: []*commandv1.Command{c}})
-	if err != nil || res[0].GetCode() != commandv1.Code_CODE_OK {
-		l.t.Fatalf("Apply(%v) = %v, %v", c, res, err)
+	if err != nil {
+		l.t.Fatalf("Apply(%s) = %v", OperationName(c), err)
+	}
+	return res[0]
+}
+
+func (l *timeline) run(c *commandv1.Command) {
+	l.t.Helper()
+	if res := l.try(c); res.GetCode() != commandv1.Code_CODE_OK {
+		l.t.Fatalf("Apply(%s) = %v", OperationName(c), res)
 	}
 }
 
@@ -72,15 +98,8 @@ func TestRestoreKeepsRevocations(t *testing.T) {
 	}}})
 	old.rotate("next")
 	after, fresh := old.Snapshot(), newTimeline(t, 2, 2000)
-	if err := old.Restore(bytes.NewBufferString(snapshotOf(t, fresh.Machine))); err != nil {
-		t.Fatal(err)
-	}
-	if old.MissedRevocations(after.Root()) != nil {
-		t.Error("MissedRevocations(latest state) is not nil")
-	}
 	for name, s := range map[string]*Snapshot{
 		"in place":                  mustRestore(t, before, after.Root()),
-		"during the restore":        mustRestore(t, before, old.MissedRevocations(before.Root())),
 		"on fresh servers":          mustRestore(t, after, fresh.Root()),
 		"after an earlier snapshot": mustRestore(t, after, mustRestore(t, before, fresh.Root()).Root()),
 	} {

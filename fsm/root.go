@@ -47,14 +47,16 @@ func (r *Root) publish(prev *Root) *Root {
 		history:        r.history,
 		commandVersion: r.commandVersion,
 		meta: &commandv1.MetaRow{
-			ClusterId:    r.meta.GetClusterId(),
-			DedupeKey:    r.meta.GetDedupeKey(),
-			RestoreEpoch: r.meta.GetRestoreEpoch(),
-			Time:         r.meta.GetTime(),
-			Limits:       r.meta.GetLimits(),
-			SteadyTime:   r.meta.GetSteadyTime(),
-			ClockOffset:  r.meta.GetClockOffset(),
-			Distrust:     r.meta.GetDistrust(),
+			ClusterId:      r.meta.GetClusterId(),
+			DedupeKey:      r.meta.GetDedupeKey(),
+			RestoreEpoch:   r.meta.GetRestoreEpoch(),
+			Time:           r.meta.GetTime(),
+			Limits:         r.meta.GetLimits(),
+			SteadyTime:     r.meta.GetSteadyTime(),
+			ClockOffset:    r.meta.GetClockOffset(),
+			Distrust:       r.meta.GetDistrust(),
+			Origin:         r.meta.GetOrigin(),
+			RestoredUpload: r.meta.GetRestoredUpload(),
 		},
 		sum:         r.sum,
 		epoch:       r.epoch,
@@ -69,7 +71,7 @@ func (r *Root) publish(prev *Root) *Root {
 // ones.
 func (r *Root) Revision() uint64 { return r.revision }
 
-// Epoch returns how many snapshots the machine had restored. Within one machine,
+// Epoch returns how often the machine's state had been replaced as a whole. Within one machine,
 // the epoch and revision identify a state.
 func (r *Root) Epoch() uint64 { return r.epoch }
 

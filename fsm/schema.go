@@ -30,6 +30,7 @@ type tables struct {
 	preflights table[*commandv1.PreflightRow]
 	departed   table[*commandv1.RemovedNodeRow]
 	questions  table[*commandv1.QuestionRow]
+	parts      table[*commandv1.PartRow]
 }
 
 func newTables() tables {
@@ -54,6 +55,7 @@ func newTables() tables {
 		preflights: newTable(preflightKind),
 		departed:   newTable(removedNodeKind),
 		questions:  newTable(questionKind),
+		parts:      newTable(partKind),
 	}
 }
 
@@ -79,6 +81,7 @@ func (t *tables) publish(prev *tables) tables {
 		preflights: t.preflights.publish(&prev.preflights),
 		departed:   t.departed.publish(&prev.departed),
 		questions:  t.questions.publish(&prev.questions),
+		parts:      t.parts.publish(&prev.parts),
 	}
 }
 
@@ -100,7 +103,7 @@ func (t *tables) allTables(yield func(anyTable) bool) {
 	for _, each := range [...]anyTable{
 		&t.sessions, &t.intercepts, &t.nodes, &t.workloads, &t.identities, &t.tokens, &t.configs, &t.servers,
 		&t.writers, &t.results, &t.keys, &t.policies, &t.removals,
-		&t.bundles, &t.modules, &t.instances, &t.rollouts, &t.preflights, &t.departed, &t.questions,
+		&t.bundles, &t.modules, &t.instances, &t.rollouts, &t.preflights, &t.departed, &t.questions, &t.parts,
 	} {
 		if !yield(each) {
 			return

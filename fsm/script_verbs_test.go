@@ -83,6 +83,14 @@ func newInterpreter(t *testing.T) *interpreter {
 		"raise-epoch": command(func(a arguments) *commandv1.Command {
 			return &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: &commandv1.RaiseEpoch{Epoch: number(a.pos(0))}}}
 		}),
+		"stage": command(func(a arguments) *commandv1.Command {
+			part := &commandv1.StagePart{Upload: a.pos(0), Number: uint32(number(a.pos(1))), Data: []byte(a.pos(2))}
+			return &commandv1.Command{Op: &commandv1.Command_StagePart{StagePart: part}}
+		}),
+		"restore-state": command(func(a arguments) *commandv1.Command {
+			op := &commandv1.RestoreState{Upload: a.pos(0), IfRestoreEpoch: number(a.pos(1))}
+			return &commandv1.Command{Op: &commandv1.Command_RestoreState{RestoreState: op}}
+		}),
 		"undeploy":      command(in.undeploy),
 		"delete-module": command(in.deleteModule),
 		"assign":        command(in.assign),
@@ -626,7 +634,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
 		"rollout", "control", "advance", "preflight", "counts", "presence",
 		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain", "sandboxes",
-		"tick", "raise-epoch", "ask", "end-question",
+		"tick", "raise-epoch", "ask", "end-question", "stage", "restore-state",
 	}
 	if ops.Len() != len(names) || ops.Len() != len(appliers) {
 		t.Errorf("%d operations, %d verbs, %d appliers", ops.Len(), len(names), len(appliers))

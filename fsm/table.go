@@ -15,8 +15,8 @@ import (
 // never change or be reused.
 type Table uint8
 
-// The tables. TableDedupe, TableRemovals and TableRemovedNodes produce no events, and
-// TableMeta has one row.
+// The tables. TableDedupe, TableRemovals, TableRemovedNodes and TableParts produce no events,
+// and TableMeta has one row.
 const (
 	TableSessions Table = iota + 1
 	TableIntercepts
@@ -38,12 +38,13 @@ const (
 	TablePreflights
 	TableRemovedNodes
 	TableQuestions
+	TableParts
 )
 
 var tableNames = [...]string{
 	"", "sessions", "intercepts", "nodes", "workloads", "identities", "tokens", "dedupe", "config",
 	"servers", "meta", "keys", "policies", "removals", "bundles", "modules", "instances", "rollouts",
-	"preflights", "removed nodes", "questions",
+	"preflights", "removed nodes", "questions", "parts",
 }
 
 // String returns the table's name, plural and lower case.

@@ -65,8 +65,12 @@ func (t *tx) checkAndApply(op *applier) *commandv1.Result {
 		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonIdentityDenied,
 			"identity %s is denied: %s", row.GetUri(), row.GetReason())
 	}
+	request := t.cmd.GetRequestId()
+	if t.cmd.GetRestoreState() != nil {
+		request = nil // a restore replaces the stored results, so it recognizes a retry by itself
+	}
 	// This comes before the term check: a retry gets its stored result in any term.
-	slot, early := t.admitRequest(t.cmd.GetRequestId())
+	slot, early := t.admitRequest(request)
 	if early != nil {
 		return early
 	}

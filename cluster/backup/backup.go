@@ -4,7 +4,9 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -13,42 +15,30 @@ import (
 	"slices"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/backup/archive"
 	"trivet/cluster/blobs"
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/health"
-	"trivet/internal/rpc/chunks"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	peerv1 "trivet/proto/trivet/peer/v1"
-	"trivet/proto/trivet/peer/v1/peersvc"
 )
 
 // TempPattern matches the temporary files that a restore creates in the data
 // directory. A crash can leave them behind.
 const TempPattern = "incoming-*"
 
-// Raft is the part of the replica that installs a restored state.
-type Raft interface {
-	LeaderTerm() uint64
-	RestoreState(ctx context.Context, position replica.Position, size int64, state io.Reader) error
-}
-
-// Reader reads the replicated state at a consistency level.
-type Reader interface {
+// Core is the part of the engine that this package uses.
+type Core interface {
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
-}
-
-// Router runs an operation on the current leader.
-type Router interface {
-	OnLeader(ctx context.Context, local func() error, remote func(peersvc.PeerClient) error) error
+	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
+	RequireVersion(ctx context.Context, need uint32) error
 }
 
 // Service saves and restores snapshots. All fields are required.
@@ -59,22 +49,18 @@ type Service struct {
 
 	Machine *fsm.Machine
 	Bundles *blobs.Replicator
-	Raft    Raft
-	Reader  Reader
-	Router  Router
+	Core    Core
 	// VerifyKeys returns an error if this server cannot use the keys in a snapshot.
 	VerifyKeys func(saved *fsm.Root) error
-	// RequireVersion is like [engine.Engine.RequireVersion].
-	RequireVersion func(ctx context.Context, need uint32) error
-	// OnRestore is called on the leader after its state has been replaced.
-	OnRestore func()
-	Logger    *slog.Logger
+	// CheckRevoked returns an error if a snapshot denies the owner of a chain, or revokes it.
+	CheckRevoked func(saved *fsm.Root, chain []*x509.Certificate) error
+	Logger       *slog.Logger
 }
 
 // Save writes an archive that contains every write acknowledged before the call,
 // except for the bundles in [archive.Meta.MissingBundles].
 func (s *Service) Save(ctx context.Context, w io.Writer) (archive.Meta, error) {
-	if _, err := s.Reader.Read(ctx, engine.Linearizable, 0); err != nil {
+	if _, err := s.Core.Read(ctx, engine.Linearizable, 0); err != nil {
 		return archive.Meta{}, err
 	}
 	return archive.Write(w, s.Machine.Snapshot(), archive.Origin{
@@ -83,11 +69,20 @@ func (s *Service) Save(ctx context.Context, w io.Writer) (archive.Meta, error) {
 	})
 }
 
+// RestoreOptions describe a restore.
+type RestoreOptions struct {
+	// NewKeys must be set exactly if the servers have another root or keyring than the archive. It discards the
+	// archive's keys, tokens and sessions.
+	NewKeys bool
+	// Operator is the URI of who restores, and Chain has their certificates.
+	Operator string
+	Chain    []*x509.Certificate
+}
+
 // Restore replaces the cluster state with the archive in r.
 // It works on any server and verifies the whole archive before changing anything.
 // The bundles reach a majority of the voters before the state refers to them.
-// o.NewKeys must be set exactly if the servers have another root or keyring than the archive.
-func (s *Service) Restore(ctx context.Context, r io.Reader, o fsm.RestoreOptions) (*operatorv1.RestoreSnapshotResponse, error) {
+func (s *Service) Restore(ctx context.Context, r io.Reader, o RestoreOptions) (*operatorv1.RestoreSnapshotResponse, error) {
 	f, err := os.CreateTemp(s.DataDir, TempPattern)
 	if err != nil {
 		return nil, fmt.Errorf("receive snapshot: %w", err)
@@ -106,11 +101,12 @@ func (s *Service) Restore(ctx context.Context, r io.Reader, o fsm.RestoreOptions
 	if err != nil {
 		return nil, err
 	}
-	current, err := s.Reader.Read(ctx, engine.Linearizable, 0)
+	current, err := s.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkKeys(a.Snapshot.Root(), current, o.NewKeys); err != nil {
+	saved := a.Snapshot.Root()
+	if err := cmp.Or(s.checkKeys(saved, current, o.NewKeys), s.checkOperator(saved, current, o), s.checkVersion(ctx, a)); err != nil {
 		return nil, err
 	}
 	resp := describeRestore(a, current, o)
@@ -118,25 +114,40 @@ func (s *Service) Restore(ctx context.Context, r io.Reader, o fsm.RestoreOptions
 		resp.MissingBundles, err = s.storeBundles(ctx, io.NewSectionReader(f, 0, size))
 		return err
 	}
-	var result *peerv1.RestoreResponse
-	register := func() error {
-		return s.Router.OnLeader(ctx, func() (err error) {
-			result, err = s.install(ctx, a, o)
-			return err
-		}, func(c peersvc.PeerClient) (err error) {
-			result, err = forward(ctx, c, io.NewSectionReader(f, 0, size), o)
-			return err
-		})
+	install := func() (err error) {
+		resp.Revision, err = s.install(ctx, a, current, o)
+		return err
 	}
-	if err := s.Bundles.Commit(store, register); err != nil {
+	if err := s.Bundles.Commit(store, install); err != nil {
 		return nil, err
 	}
-	// A majority has the new state, but this server may not, and the caller will ask it next.
-	// The restore has succeeded even if the server cannot catch up.
-	_, _ = s.Reader.Read(ctx, engine.Default, result.GetRevision())
-	resp.Revision, resp.RestoreEpoch = result.GetRevision(), result.GetRestoreEpoch()
+	resp.RestoreEpoch = s.Machine.Root().Meta().GetRestoreEpoch()
 	resp.Bundles = uint64(len(a.Meta.Bundles) - len(resp.GetMissingBundles()))
 	return resp, nil
+}
+
+// checkOperator refuses a caller whom the snapshot keeps out, if the servers cannot know better.
+func (s *Service) checkOperator(saved, current *fsm.Root, o RestoreOptions) error {
+	if current.Continues(saved) {
+		return nil
+	}
+	if err := s.CheckRevoked(saved, o.Chain); err != nil {
+		e := errs.From(err)
+		return errs.New(e.Code, e.Reason, "according to the snapshot, %s", e.Message).
+			WithHint("nothing was changed; another operator must restore it")
+	}
+	return nil
+}
+
+// checkVersion refuses a restore that some server could not apply.
+func (s *Service) checkVersion(ctx context.Context, a *archive.Archive) error {
+	need, _ := fsm.MinVersion(&commandv1.Command{Op: new(commandv1.Command_RestoreState)})
+	if err := s.Core.RequireVersion(ctx, max(need, a.Snapshot.Root().CommandVersion())); err != nil {
+		cause := errs.From(err).Message
+		return errs.Errorf(codes.FailedPrecondition, "cannot restore the snapshot of trivet %s: %s", a.Meta.Version, cause).
+			WithHint("nothing was changed; upgrade all servers first")
+	}
+	return nil
 }
 
 // checkKeys refuses a restore that would leave the cluster unable to issue certificates,
@@ -154,7 +165,7 @@ func (s *Service) checkKeys(saved, current *fsm.Root, newKeys bool) error {
 }
 
 // describeRestore returns the consequences of replacing current with a.
-func describeRestore(a *archive.Archive, current *fsm.Root, o fsm.RestoreOptions) *operatorv1.RestoreSnapshotResponse {
+func describeRestore(a *archive.Archive, current *fsm.Root, o RestoreOptions) *operatorv1.RestoreSnapshotResponse {
 	saved := a.Snapshot.Root()
 	resp := &operatorv1.RestoreSnapshotResponse{
 		Sessions: uint64(saved.Len(fsm.TableSessions)), Intercepts: uint64(saved.Len(fsm.TableIntercepts)),
@@ -182,112 +193,40 @@ func haveSamePolicies(a, b *fsm.Root) bool {
 	return slices.EqualFunc(slices.Collect(a.Policies), slices.Collect(b.Policies), equal)
 }
 
-// RestoreForwarded handles an archive sent by another server's Restore. It fails
-// on a follower.
-func (s *Service) RestoreForwarded(ctx context.Context, r io.Reader, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error) {
-	if s.Raft.LeaderTerm() == 0 {
-		return nil, restoreError(replica.ErrNotLeader)
+// install passes the archive's state through the log, and returns the revision at which it has replaced current.
+func (s *Service) install(ctx context.Context, a *archive.Archive, current *fsm.Root, o RestoreOptions) (uint64, error) {
+	s.Logger.Warn("restoring snapshot", "caller", o.Operator, "from_revision", current.Revision(), "snapshot_revision", a.Meta.Revision)
+	op := &commandv1.RestoreState{Upload: uuid.NewString(), IfRestoreEpoch: current.Meta().GetRestoreEpoch(), NewKeys: o.NewKeys}
+	if len(o.Chain) > 0 {
+		op.OperatorCutoff = pki.Generation(o.Chain[0])
 	}
-	a, err := s.openArchive(r)
+	parts, err := a.Snapshot.Stage(op.GetUpload())
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	return s.install(ctx, a, o)
+	for _, part := range parts {
+		if _, err := s.Core.Propose(ctx, o.Operator, nil, part); err != nil {
+			return 0, withHint(err, "nothing was changed; repeat the restore")
+		}
+	}
+	cmd := &commandv1.Command{Version: fsm.CommandVersion, Identity: o.Operator, Op: &commandv1.Command_RestoreState{RestoreState: op}}
+	// A bug that the snapshot triggers then fails this call, and halts no server.
+	if _, err := s.Machine.Root().Preview(cmd, time.Now().UnixNano()); err != nil {
+		return 0, err
+	}
+	res, err := s.Core.Propose(ctx, o.Operator, nil, cmd)
+	if err != nil {
+		return 0, withHint(err, "restore again; a second restore undoes only the writes made since the first")
+	}
+	return res.GetRevision(), nil
 }
 
-// maxInstalls bounds how often concurrent revocations make a restore start over.
-const maxInstalls = 3
-
-// install replaces the state on the leader. Writes continue until Raft switches over,
-// so it starts over if it has overwritten a revocation.
-func (s *Service) install(ctx context.Context, a *archive.Archive, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error) {
-	snap := a.Snapshot
-	for range maxInstalls {
-		current := s.Machine.Root()
-		s.Logger.Warn("restoring snapshot", "caller", o.Operator, "from_revision", current.Revision(), "snapshot_revision", a.Meta.Revision)
-		restored, err := snap.Restored(current, o)
-		if err != nil {
-			return nil, err
-		}
-		if err := s.checkServers(ctx, a, restored.Root(), current); err != nil {
-			return nil, err
-		}
-		resp, err := s.replaceState(ctx, restored)
-		if err != nil {
-			return nil, err
-		}
-		missed := s.Machine.MissedRevocations(current)
-		if missed == nil {
-			return resp, nil
-		}
-		o.NewKeys = false // restored has them
-		if snap, err = restored.Restored(missed, o); err != nil {
-			return nil, err
-		}
+// withHint replaces the hint of a write that failed for lack of a leader. That one is meant for programs.
+func withHint(err error, hint string) error {
+	if errs.Code(err) != codes.Unavailable {
+		return err
 	}
-	return nil, errs.Errorf(codes.Aborted, "the snapshot was restored, but concurrent changes to identities, tokens or keys were lost").
-		WithHint("repeat the denials, revocations and rotations made during the restore")
-}
-
-// checkServers refuses a state with which a server would be lost to the cluster.
-func (s *Service) checkServers(ctx context.Context, a *archive.Archive, restored, current *fsm.Root) error {
-	if err := s.RequireVersion(ctx, restored.CommandVersion()); err != nil {
-		cause := errs.From(err).Message
-		return errs.Errorf(codes.FailedPrecondition, "cannot restore the snapshot of trivet %s: %s", a.Meta.Version, cause).
-			WithHint("nothing was changed; upgrade all servers first")
-	}
-	for server := range current.Servers {
-		id := pki.ID{Cluster: s.Server.Cluster, Role: pki.RoleServer, Name: server.GetName()}
-		if row, _ := restored.Identity(id.String()); row.GetDenied() {
-			return errs.Errorf(codes.FailedPrecondition, "the snapshot denies server/%s, which is one of these servers", id.Name).
-				WithHint("nothing was changed; replace that server with one of another name")
-		}
-	}
-	return nil
-}
-
-// replaceState passes a state to Raft.
-func (s *Service) replaceState(ctx context.Context, snap *fsm.Snapshot) (*peerv1.RestoreResponse, error) {
-	f, err := os.CreateTemp(s.DataDir, TempPattern)
-	if err != nil {
-		return nil, fmt.Errorf("write restored state: %w", err)
-	}
-	defer discard(f)
-	size, err := snap.WriteTo(f)
-	if err != nil {
-		return nil, fmt.Errorf("write restored state: %w", err)
-	}
-	// Raft terminates the process on an unreadable state, so do a dry run.
-	if err := fsm.New(fsm.Options{RingSize: 1}).Restore(io.NewSectionReader(f, 0, size)); err != nil {
-		return nil, fmt.Errorf("verify restored state: %w", err)
-	}
-	root := snap.Root()
-	pos, epoch := root.Position(), root.Meta().GetRestoreEpoch()
-	at := replica.Position{Term: pos.Term, Index: pos.Index}
-	if err := s.Raft.RestoreState(ctx, at, size, io.NewSectionReader(f, 0, size)); err != nil {
-		return nil, restoreError(err)
-	}
-	s.OnRestore()
-	return &peerv1.RestoreResponse{Revision: root.Revision(), RestoreEpoch: epoch}, nil
-}
-
-// forward streams an archive to the leader.
-func forward(ctx context.Context, leader peersvc.PeerClient, r io.Reader, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := leader.Restore(ctx)
-	if err != nil {
-		return nil, err
-	}
-	err = stream.Send(&peerv1.RestoreChunk{Identity: o.Operator, OperatorCutoff: o.OperatorCutoff, NewKeys: o.NewKeys})
-	if err == nil {
-		err = chunks.Copy(func(p []byte) error { return stream.Send(&peerv1.RestoreChunk{Data: p}) }, r)
-	}
-	// After io.EOF, CloseAndRecv returns the status that ended the stream.
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("send snapshot to leader: %w", err)
-	}
-	return stream.CloseAndRecv()
+	return errs.New(codes.Unavailable, errs.Reason(err), "%w", err).WithHint("%s", hint)
 }
 
 func (s *Service) openArchive(r io.Reader) (*archive.Archive, error) {
@@ -309,17 +248,6 @@ func refuseArchive(err error) error {
 		return refusal.WithHint("nothing was changed; use another copy of the snapshot")
 	}
 	return refusal.WithHint("nothing was changed; restore with the version that saved it, or a newer one")
-}
-
-func restoreError(err error) error {
-	switch {
-	case errors.Is(err, replica.ErrNotLeader):
-		return errs.New(codes.Unavailable, "NOT_LEADER", "%w", err)
-	case errors.Is(err, replica.ErrUnknownOutcome):
-		return errs.New(codes.Unavailable, "UNKNOWN_OUTCOME", "%w", err).
-			WithHint("restore again; a second restore undoes only the writes made since the first")
-	}
-	return errs.Errorf(codes.Aborted, "%w", err).WithHint("nothing was changed; try again")
 }
 
 // discard removes a temporary file. If that fails, the next start removes it.

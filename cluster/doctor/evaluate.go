@@ -79,7 +79,7 @@ func (f *facts) evaluate(client *Client) findings {
 	var out findings
 	hasQuorum := f.checkQuorum(&out)
 	f.checkScheduling(&out, hasQuorum)
-	f.checkLeaders(&out)
+	f.checkSplit(&out)
 	f.checkConnections(&out)
 	f.checkServers(&out, client, hasQuorum)
 	f.addKubernetesHints(out)

@@ -67,10 +67,17 @@ func (f *facts) isDenied(s *server) bool {
 	return row.GetDenied()
 }
 
-// isWiped reports whether a stranger responds at the address of s. Another member there has only moved.
+// isWiped reports whether a server without the data of s responds at its address. Another member there has only
+// moved, and a server of another cluster says nothing about where that data is.
 func (f *facts) isWiped(s *server) bool {
 	isResponder := func(m *server) bool { return m.ID == s.health.GetServer().GetId() }
-	return s.err == nil && !slices.ContainsFunc(f.servers, isResponder)
+	return s.err == nil && !slices.ContainsFunc(f.servers, isResponder) && !f.isStranger(s)
+}
+
+// isStranger reports whether a server of another cluster responds at the address of s.
+func (f *facts) isStranger(s *server) bool {
+	own, other := f.local.GetServer().GetOrigin(), s.health.GetServer().GetOrigin()
+	return own != "" && other != "" && own != other && !s.responded()
 }
 
 func (f *facts) highestRevision() (revision uint64) {
@@ -229,6 +236,8 @@ func (f *facts) checkServers(out *findings, client *Client, hasQuorum bool) {
 				hint += fmt.Sprintf(", or replace it with `trivet admin server add ADDRESS --replaces %s`", s.name)
 			}
 			sub.add("reachable", critical, hint, "%s gets no response at %s: %s", self.GetName(), s.Address, describeSilence(s.err))
+		case f.isStranger(s):
+			sub.add("membership", critical, "see the check "+health.Split, "%s of another cluster responds at %s", info.GetName(), s.Address)
 		case !s.responded():
 			hint := fmt.Sprintf("run `trivet admin server add %s --replaces %s`", s.Address, s.ID)
 			if !hasQuorum {

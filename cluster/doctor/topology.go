@@ -7,10 +7,20 @@ import (
 	"strings"
 
 	"trivet/cluster/serverhealth"
+	"trivet/internal/health"
 )
 
-// checkLeaders reports a second leader, which servers that return after a recovery can elect.
-func (f *facts) checkLeaders(out *findings) {
+// checkSplit reports a cluster of another origin, or a second leader, which servers that return after a recovery can elect.
+func (f *facts) checkSplit(out *findings) {
+	var clusters health.Clusters
+	for _, s := range slices.Concat(f.servers, f.nonMembers) {
+		info := s.health.GetServer()
+		clusters.Add(info.GetOrigin(), info.GetName(), info.GetAddress())
+	}
+	if clusters.AreSeparate() {
+		out.aboutCluster().add(health.Split, critical, health.RepairSplit, "%s", clusters.String())
+		return
+	}
 	var leaders []string
 	for _, s := range slices.Concat(f.servers, f.nonMembers) {
 		if info := s.health.GetServer(); info != nil && s.health.GetLeader() == info.GetId() {
@@ -18,7 +28,7 @@ func (f *facts) checkLeaders(out *findings) {
 		}
 	}
 	if len(leaders) > 1 {
-		out.aboutCluster().add("split", critical, "stop the servers that the recovery left out, and empty their data directories",
+		out.aboutCluster().add(health.Split, critical, "stop the servers that the recovery left out, and repeat the changes made through them",
 			"the servers have formed separate clusters, led by %s", strings.Join(leaders, " and "))
 	}
 }

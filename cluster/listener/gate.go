@@ -33,11 +33,16 @@ var ungated = []string{
 	operatorsvc.Operator_TransferLeadership_FullMethodName,
 }
 
-// checkGate applies h.Gate and [engine.MetaRequireLeader] to a call.
+// checkGate applies h.Gate, h.AdmitCall and [engine.MetaRequireLeader] to a call.
 func (h Handlers) checkGate(ctx context.Context, method string) error {
 	matches := func(prefix string) bool { return strings.HasPrefix(method, prefix) }
 	if err := h.findObstacle(roles.Caller(ctx)); err != nil && !slices.ContainsFunc(ungated, matches) {
 		return err
+	}
+	if h.AdmitCall != nil {
+		if err := h.AdmitCall(ctx, method); err != nil {
+			return err
+		}
 	}
 	if len(metadata.ValueFromIncomingContext(ctx, engine.MetaRequireLeader)) == 0 {
 		return nil

@@ -96,6 +96,8 @@ type Handlers struct {
 	Gate   Gate
 	// AdmitUser, if set, is like a function of Gate for the calls of users.
 	AdmitUser func(pki.ID) error
+	// AdmitCall, if set, may refuse any call, even one that bypasses Gate.
+	AdmitCall func(ctx context.Context, method string) error
 	// RefuseCopy returns an error for the calls of a node whose name is in use. It applies to the main port.
 	RefuseCopy func(ctx context.Context, method string) error
 	// Revision returns the revision of the local state.

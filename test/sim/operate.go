@@ -3,7 +3,6 @@
 package sim
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
 	"time"
@@ -180,17 +179,19 @@ func (o *operator) restore() {
 	leader, i := o.awaitRest(), o.rand.intN(len(o.backups))
 	o.w.notef("the operator restores backup %d of %d", i+1, len(o.backups))
 	o.w.counts.Restores++
-	options := fsm.RestoreOptions{Operator: o.repairer.id.String(), OperatorCutoff: pki.Generation(o.repairer.leaf)}
-	restored, err := o.backups[i].snapshot.Restored(leader.machine.Root(), options)
-	var state bytes.Buffer
-	if err == nil {
-		_, err = restored.WriteTo(&state)
+	op := &commandv1.RestoreState{
+		Upload:         o.newName("upload"),
+		IfRestoreEpoch: leader.machine.Root().Meta().GetRestoreEpoch(),
+		OperatorCutoff: pki.Generation(o.repairer.leaf),
 	}
+	commands, err := o.backups[i].snapshot.Stage(op.GetUpload())
 	if err != nil {
 		o.w.failf("restore: %v", err)
 		return
 	}
-	leader.replaceState(state.Bytes(), restored.Root().Position().Index)
+	for _, cmd := range append(commands, &commandv1.Command{Op: &commandv1.Command_RestoreState{RestoreState: op}}) {
+		o.proposeAs(o.repairer.id.String(), cmd)
+	}
 	o.keys = slices.Clone(o.backups[i].keys)
 	o.updateServerRows()
 }

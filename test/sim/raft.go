@@ -315,17 +315,6 @@ func (s *server) installSnapshot(o *server) (uint64, bool) {
 	return l.snapIndex, true
 }
 
-// replaceState makes the leader replace its log with a state that was saved at the given index.
-func (s *server) replaceState(state []byte, savedAt uint64) {
-	l := &s.log
-	index := max(l.last(), savedAt) + 1
-	l.snapshot, l.snapIndex, l.base, l.baseTerm, l.entries = state, index, index, l.term, []entry{{term: l.term}}
-	s.restore()
-	s.commit, s.first = index, l.last()
-	s.notifyLeadership(0) // the actors start again once the new entry is applied
-	s.replicateAll()
-}
-
 // advanceCommit commits the entries stored on a quorum, provided that the last is
 // from the current term.
 func (s *server) advanceCommit() {

@@ -104,6 +104,7 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 		ClusterId: root.Meta().GetClusterId(), Server: s.cfg.Name, Version: s.cfg.Version,
 		Leader: s.cfg.Members.Name(leader), Term: s.cfg.Raft.Term(), Revision: root.Revision(), Servers: servers,
 		Ready: s.cfg.Health.Ready() == nil, RestoreEpoch: root.Meta().GetRestoreEpoch(), StateUnknown: !known,
+		Origin: root.Origin(),
 	}
 	for _, e := range s.cfg.Monitor.Elections() {
 		out.Elections = append(out.Elections, &operatorv1.Election{

@@ -12,8 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/cluster/auth/roles"
-	"trivet/fsm"
-	"trivet/internal/auth/pki"
+	"trivet/cluster/backup"
 	"trivet/internal/rpc/chunks"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -47,8 +46,8 @@ func (s *Service) RestoreSnapshot(stream grpc.ClientStreamingServer[operatorv1.S
 	})
 	in := io.MultiReader(bytes.NewReader(first.GetData()), rest)
 	ctx := stream.Context()
-	resp, err := s.cfg.Snapshots.Restore(ctx, in, fsm.RestoreOptions{
-		NewKeys: first.GetNewKeys(), Operator: roles.Caller(ctx).String(), OperatorCutoff: pki.Generation(roles.Certificate(ctx)),
+	resp, err := s.cfg.Snapshots.Restore(ctx, in, backup.RestoreOptions{
+		NewKeys: first.GetNewKeys(), Operator: roles.Caller(ctx).String(), Chain: roles.Chain(ctx),
 	})
 	if err != nil {
 		return err

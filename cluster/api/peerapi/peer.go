@@ -6,7 +6,6 @@ package peerapi
 
 import (
 	"context"
-	"io"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -21,7 +20,6 @@ import (
 	"trivet/cluster/presence"
 	"trivet/cluster/serverhealth"
 	"trivet/cluster/upstream/telepresence/rendezvous"
-	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/selfprofile"
@@ -54,8 +52,6 @@ type Config struct {
 	Raft         *replica.Replica
 	Members      *membership.Admin
 	States       integrity.Source
-	// Restore installs a snapshot archive on the leader.
-	Restore func(ctx context.Context, archive io.Reader, o fsm.RestoreOptions) (*peerv1.RestoreResponse, error)
 	// StageSealKey stores a seal key on this server.
 	StageSealKey func(secret []byte) error
 	// QueryAgent sends a DNS query to a locally attached agent.

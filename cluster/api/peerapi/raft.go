@@ -3,15 +3,13 @@
 package peerapi
 
 import (
-	"bytes"
 	"context"
-	"io"
+	"slices"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/consensus/deathwatch"
-	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/chunks"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -59,31 +57,22 @@ func (s *Service) Digests(_ context.Context, req *peerv1.DigestsRequest) (*peerv
 	return s.cfg.States.Digests(req.GetFromRevision()), nil
 }
 
+// stateChunkBytes is small, because the receiver takes a long wait for one chunk for silence.
+const stateChunkBytes = 16 << 10
+
 // FetchState streams a snapshot of the state machine.
 func (s *Service) FetchState(req *peerv1.FetchStateRequest, stream grpc.ServerStreamingServer[peerv1.StateChunk]) error {
 	snap, err := s.cfg.States.State(stream.Context(), req.GetMinRevision())
 	if err != nil {
 		return err
 	}
-	_, err = snap.WriteTo(chunks.Writer(func(p []byte) error { return stream.Send(&peerv1.StateChunk{Data: p}) }))
+	_, err = snap.WriteTo(chunks.Writer(func(p []byte) error {
+		for data := range slices.Chunk(p, stateChunkBytes) {
+			if err := stream.Send(&peerv1.StateChunk{Data: data}); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
 	return err
-}
-
-// Restore installs a forwarded snapshot archive. It fails on a follower.
-func (s *Service) Restore(stream grpc.ClientStreamingServer[peerv1.RestoreChunk, peerv1.RestoreResponse]) error {
-	first, err := stream.Recv()
-	if err != nil {
-		return err
-	}
-	rest := chunks.Reader(func() ([]byte, error) {
-		c, err := stream.Recv()
-		return c.GetData(), err
-	})
-	content := io.MultiReader(bytes.NewReader(first.GetData()), rest)
-	o := fsm.RestoreOptions{NewKeys: first.GetNewKeys(), Operator: first.GetIdentity(), OperatorCutoff: first.GetOperatorCutoff()}
-	resp, err := s.cfg.Restore(stream.Context(), content, o)
-	if err != nil {
-		return err
-	}
-	return stream.SendAndClose(resp)
 }

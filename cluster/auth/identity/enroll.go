@@ -163,7 +163,11 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, previous *x509.Cer
 func (a *Authority) issue(
 	root *fsm.Root, ca *pki.CA, id pki.ID, csr []byte, previous *x509.Certificate,
 ) (*operatorv1.EnrollResponse, error) {
-	signed, err := a.sign(ca, id, cutoffOf(root, id), csr, previous)
+	cutoff := cutoffOf(root, id)
+	if MayOnlyRestore(root, id, previous) {
+		cutoff = pki.Generation(previous) // a renewal must not lift that limit
+	}
+	signed, err := a.sign(ca, id, cutoff, csr, previous)
 	if err != nil {
 		return nil, err
 	}

@@ -8,9 +8,12 @@ import (
 	"crypto/x509"
 	"sync/atomic"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
 )
 
 // listRevocations derives the revocation list from root.
@@ -36,6 +39,35 @@ func listRevocations(root *fsm.Root) *pki.Revocations {
 		}
 	}
 	return list
+}
+
+// CheckRevoked returns an error if root denies the owner of a verified chain, or revokes the chain.
+func CheckRevoked(root *fsm.Root, chain []*x509.Certificate) error {
+	if len(chain) == 0 {
+		return nil
+	}
+	id, err := pki.CertID(chain[0])
+	if err != nil {
+		return err
+	}
+	if row, _ := root.Identity(id.String()); row.GetDenied() {
+		return errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list", id)
+	}
+	return listRevocations(root).Check(chain)
+}
+
+// MayOnlyRestore reports whether leaf is that of an operator whom an earlier cluster may have denied, on servers that
+// have not been restored. They cannot know of that denial, but the snapshot does.
+func MayOnlyRestore(root *fsm.Root, id pki.ID, leaf *x509.Certificate) bool {
+	d := root.Meta().GetDistrust()
+	if !d.GetLimitsOperators() || id.Role != pki.RoleOperator || leaf == nil {
+		return false
+	}
+	cutoff := d.GetCutoff()
+	if d.GetSparesOffline() && pki.IsOffline(leaf) {
+		cutoff = min(cutoff, d.GetOperatorCutoff())
+	}
+	return pki.Generation(leaf) < cutoff
 }
 
 // cutoffOf returns the Template.Cutoff for id. root must be the state in which the request

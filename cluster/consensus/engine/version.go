@@ -59,7 +59,7 @@ func (e *Engine) commonVersion(local uint32) (version uint32, server string) {
 		lower(firstVersion, "(local, starting)")
 	}
 	for id, reported := range members {
-		// After a step back or a restore, a row may promise more than its server reports.
+		// After a step back, a row may promise more than its server reports.
 		if row, ok := root.Server(id); !ok || reported != 0 {
 			lower(reported, cmp.Or(row.GetName(), id))
 		}

@@ -67,7 +67,7 @@ func (d *Discovery) followMove(ctx context.Context, info *peerv1.ServerInfo) {
 	resp, err := d.sendHello(ctx, m.Address, aliveTimeout)
 	if old := resp.GetServer(); err == nil && old.GetId() == m.ID && old.GetBootId() != info.GetBootId() {
 		// Two processes with one ID could vote twice in a term.
-		log.Error("ignoring the new address of a server that still runs at the old one; stop the copy and delete its data directory")
+		log.Error("ignoring the new address of a server that still runs at the old one; stop the one that is a copy")
 		d.dir.put(old)
 		return
 	}
@@ -75,10 +75,14 @@ func (d *Discovery) followMove(ctx context.Context, info *peerv1.ServerInfo) {
 	log.Info("server changed its address")
 }
 
-// ListMembers returns the members as ID@HOST:PORT, and whether this server was removed.
+// ListMembers returns the members as ID@HOST:PORT, and whether this server was removed. Raft's configuration
+// may be uncommitted, so a member is listed only once it has a row.
 func (d *Discovery) ListMembers() (servers []string, removed bool) {
+	root := d.dir.root()
 	for _, m := range d.dir.raft.Members() {
-		servers = append(servers, m.ID+"@"+m.Address)
+		if _, registered := root.Server(m.ID); registered {
+			servers = append(servers, m.ID+"@"+m.Address)
+		}
 	}
 	return servers, d.removed.Load()
 }

@@ -247,10 +247,11 @@ func (a *Admin) Dial(nameOrID string) (peersvc.PeerClient, error) {
 
 // Join adds a server and returns the new configuration. It fails on a follower.
 func (a *Admin) Join(ctx context.Context, info *peerv1.ServerInfo, replaces string) ([]*peerv1.ServerInfo, error) {
-	isOutdated := info.GetForked() || (info.GetHasState() && info.GetEpoch() < a.dir.raft.Epoch())
-	if isOutdated && findMember(a.dir.raft.Members(), info.GetId()) == nil {
-		return nil, errs.Errorf(codes.FailedPrecondition, "server %s has data of another history of the cluster", info.GetName()).
-			WithHint("stop it, empty its data directory, and start it with `join` in its configuration")
+	if a.dir.raft.LeaderTerm() == 0 {
+		return nil, toAPIError(replica.ErrNotLeader) // its state may be too old for the comparison
+	}
+	if err := a.dir.checkOrigin(info); err != nil {
+		return nil, err
 	}
 	s := Server{ID: info.GetId(), Name: info.GetName(), Address: info.GetAddress(), CommandVersion: info.GetCommandVersion()}
 	if err := a.manager.Join(ctx, s, replaces); err != nil {

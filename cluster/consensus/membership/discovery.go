@@ -105,6 +105,10 @@ type Discovery struct {
 	// obstacle is the latest failure to form or join a cluster.
 	obstacle atomic.Pointer[errs.Error]
 
+	// bootstrapping is held from the last check before a bootstrap until its end. It guards greeting.
+	bootstrapping sync.Mutex
+	greeting      greeting
+
 	mu sync.Mutex // guards the remaining fields
 	// dropped is set if a recovery has left this server out, or it is denied. Unlike a removal, that is final.
 	dropped bool
@@ -155,7 +159,8 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: time.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
 		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.Raft.DiskCondition().Full,
-		Epoch: d.cfg.Raft.Epoch(), Dropped: d.cfg.Raft.ListDropped(), Unreachable: unreachable, Machine: l.Machine,
+		Epoch: d.cfg.Raft.Epoch(), Dropped: d.listDropped(), Unreachable: unreachable, Machine: l.Machine,
+		Origin: d.dir.root().Origin(),
 	}
 	if d.cfg.Raft.Halted().IsFork() {
 		info.Forked, info.Denials = true, slices.Collect(d.dir.root().Identities)
@@ -165,6 +170,7 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 
 // HandleHello records the calling server and returns the response to its Hello.
 func (d *Discovery) HandleHello(caller *peerv1.ServerInfo) *peerv1.HelloResponse {
+	d.recordGreeting(caller)
 	d.dir.put(caller)
 	d.dir.recordHeard(caller.GetId())
 	d.stopIfDropped(caller)
@@ -272,7 +278,8 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	if errs.Reason(err) == pki.ReasonRevoked {
 		// A server that was removed before a retirement of its issuing CA can learn nothing else.
 		d.log.Warn("another server refuses this server's certificate", "address", address, "err", err,
-			"hint", "if this persists, empty its data and credentials directories, and join with a token from "+
+			"hint", "if this persists although the others have a leader, move this server's data and credentials directories aside, "+
+				"and join with a token from "+
 				"`trivet admin token create --role server --name "+d.cfg.Local.Identity.Name+"`; "+
 				`see "Replace a server" in docs/guides/upgrade.md`)
 	}
@@ -290,6 +297,9 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	// The peer read its clock about half a round trip ago.
 	d.dir.Observe(info.GetId(), rtt, time.Duration(info.GetTime()-time.Now().UnixNano())+rtt/2)
 	d.dir.put(info)
+	if d.dir.isStranger(info) {
+		return // it is recorded only so that doctor can name it
+	}
 	d.stopIfDropped(info)
 	d.compareHistory(resp)
 	// Follow a move only to an address at which the server has just answered.
@@ -346,6 +356,9 @@ func (d *Discovery) join(ctx context.Context, replaces string) error {
 	if !d.cfg.Gate.open.Load() {
 		return failure // no leader has answered a Hello, and none could send its log through the gate
 	}
+	if err := d.checkOneCluster(); err != nil {
+		return err
+	}
 	// Only the leader accepts, and it may be a server that is known only from the Hellos.
 	addresses := slices.Clone(d.cfg.Join)
 	for _, info := range d.dir.discovered() {
@@ -377,9 +390,7 @@ func (d *Discovery) join(ctx context.Context, replaces string) error {
 // responded and none has state. If one has state, the cluster already exists and
 // its leader will contact this server.
 func (d *Discovery) bootstrap(ctx context.Context) error {
-	initial := slices.DeleteFunc(d.dir.discovered(), func(info *peerv1.ServerInfo) bool {
-		return !slices.ContainsFunc(d.cfg.Peers, func(p Peer) bool { return p.Name == info.GetName() })
-	})
+	initial := slices.DeleteFunc(d.dir.discovered(), func(info *peerv1.ServerInfo) bool { return !d.isInitial(info) })
 	// The configuration needs every ID, and a server that is silent may be the one that has state.
 	if len(initial) != len(d.cfg.Peers) {
 		return nil
@@ -406,7 +417,7 @@ func (d *Discovery) bootstrap(ctx context.Context) error {
 	}
 	// Bootstrap does nothing if Raft has state, as after a vote. The configuration then comes
 	// from the leader.
-	if err := d.cfg.Raft.Bootstrap(members); err != nil || !d.hasConfiguration() {
+	if err := d.writeConfiguration(members); err != nil || !d.hasConfiguration() {
 		return err
 	}
 	d.cfg.Gate.open.Store(true)
@@ -419,6 +430,15 @@ func (d *Discovery) bootstrap(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+func (d *Discovery) writeConfiguration(members []replica.Member) error {
+	d.bootstrapping.Lock()
+	defer d.bootstrapping.Unlock()
+	if err := d.checkNotGreeted(); err != nil {
+		return err
+	}
+	return d.cfg.Raft.Bootstrap(members)
 }
 
 // SealKeyMismatches returns the sorted names of the peers that share no seal key

@@ -21,7 +21,7 @@ import (
 func (d *Discovery) HandleRevoked(caller *peerv1.ServerInfo) (*peerv1.HelloResponse, error) {
 	self := d.cfg.Local.Identity
 	resp := &peerv1.HelloResponse{Server: &peerv1.ServerInfo{Id: d.cfg.Raft.ID(), Name: self.Name, Epoch: d.cfg.Raft.Epoch()}}
-	if slices.Contains(d.cfg.Raft.ListDropped(), caller.GetId()) {
+	if slices.Contains(d.listDropped(), caller.GetId()) {
 		resp.Server.Dropped = []string{caller.GetId()}
 		return resp, nil
 	}
@@ -32,6 +32,15 @@ func (d *Discovery) HandleRevoked(caller *peerv1.ServerInfo) (*peerv1.HelloRespo
 	}
 	// A member reconnects with its next certificate.
 	return nil, errs.New(codes.Unavailable, pki.ReasonRevoked, "the certificate of %s is revoked", id)
+}
+
+// listDropped returns the IDs of the servers that a recovery has dropped, once a quorum has that recovery.
+// They stop for good when they hear of it, and the recovery may yet fail for lack of its other survivors.
+func (d *Discovery) listDropped() []string {
+	if d.cfg.Raft.Epoch() > d.dir.root().Meta().GetRestoreEpoch() {
+		return nil
+	}
+	return d.cfg.Raft.ListDropped()
 }
 
 // stopIfDropped ends this server if peer was recovered without it. One peer's word is
@@ -76,7 +85,7 @@ func (d *Discovery) standing() standing {
 func (d *Discovery) stopIfGivenUp(said standing) {
 	if said.forked && said.removed {
 		d.fail(errs.Errorf(codes.FailedPrecondition, "this server was removed, and has acknowledged writes that the cluster lacks").
-			WithHint("the cluster repeats its denials; check the policies, and then empty %s", d.cfg.DataDir))
+			WithHint("the cluster repeats its denials; check the policies, and move %s aside before you start it again", d.cfg.DataDir))
 	}
 }
 
@@ -95,7 +104,7 @@ const forkNotice = time.Hour
 // ListForked returns the servers, members or not, that have lately said that they keep writes which the leader has lost.
 func (d *Directory) ListForked() []*peerv1.ServerInfo {
 	return slices.DeleteFunc(d.discovered(), func(info *peerv1.ServerInfo) bool {
-		return !info.GetForked() || time.Since(time.Unix(0, info.GetTime())) > forkNotice
+		return !info.GetForked() || d.isStranger(info) || time.Since(time.Unix(0, info.GetTime())) > forkNotice
 	})
 }
 

@@ -32,8 +32,8 @@ type Registrar struct {
 	Logger *slog.Logger
 }
 
-// Run writes this process's row, which fences off writes of earlier processes,
-// and rewrites it after a restore. It commits the epoch of a recovery. On the leader it
+// Run writes this process's row, which fences off writes of earlier processes.
+// It commits the epoch of a recovery. On the leader it
 // also deletes the rows of non-members. Run returns when ctx is done.
 func (r *Registrar) Run(ctx context.Context) {
 	var backoff retry.Backoff
@@ -98,7 +98,7 @@ func (r *Registrar) register(ctx context.Context) error {
 }
 
 // prune deletes the rows of non-members. They remain when the leader dies during
-// a removal, or when a snapshot is restored onto different servers.
+// a removal, and after a recovery.
 func (r *Registrar) prune(ctx context.Context) {
 	members := r.Raft.Members()
 	if r.Raft.LeaderTerm() == 0 {

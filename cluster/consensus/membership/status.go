@@ -95,7 +95,7 @@ func (d *Discovery) decideGate(resp *peerv1.HelloResponse, current bool) {
 		// Under its old ID, this server could vote twice in one term.
 		d.fail(errs.New(codes.FailedPrecondition, "STATE_LOST",
 			"%s reports that server %s had Raft state, but data directory %s has none", peer.GetName(), self, d.cfg.DataDir).
-			WithHint("restore the files, or empty the directory, start the server and run "+
+			WithHint("restore the files, or move the directory aside, start the server and run "+
 				"`trivet admin server add %s --replaces %s`", d.cfg.Local.Address, self))
 	case current:
 		// Any other peer may lack the row only because it is behind, as all are after a restart.

@@ -80,7 +80,7 @@ const maxApplyAhead = 64
 //
 // It does nothing unless the log is contiguous and of a single term from the last
 // applied entry to committed. A leader never rewrites its own log, so such entries are
-// the ones that it committed. Entries that a restore abandoned are followed by a gap.
+// the ones that it committed.
 func (a *adapter) applyThrough(log raft.LogStore, committed Position) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

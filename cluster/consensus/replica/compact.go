@@ -81,9 +81,6 @@ func makeRoom(log *logstore.Store, snapshots *logstore.Snapshots) {
 // leads to that snapshot (section 7 of the Raft paper). Raft would keep them, although
 // some may never have committed, and pass them on as a leader.
 func (r *Replica) dropSuperseded() {
-	if running := r.book.raft.Load(); running != nil && running.State() == raft.Leader {
-		return // only a follower installs the snapshot of another log
-	}
 	latest := r.snapshots.Latest()
 	first, err := r.log.FirstIndex()
 	if latest == nil || err != nil || first == 0 || first > latest.Index {

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"trivet/fsm"
+	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/test/kit/tcptest"
 	"trivet/test/kit/wait"
 )
@@ -48,17 +49,17 @@ func (m *member) mustSnapshot(t *testing.T) {
 
 func restoreOwnState(t *testing.T, leader *member) {
 	t.Helper()
-	restored, err := leader.machine.Snapshot().Restored(leader.machine.Root(), fsm.RestoreOptions{})
-	var state bytes.Buffer
-	if err == nil {
-		_, err = restored.WriteTo(&state)
-	}
-	if err == nil {
-		at := restored.Root().Position()
-		err = leader.RestoreState(testContext(t), Position{Term: at.Term, Index: at.Index}, int64(state.Len()), &state)
-	}
+	commands, err := leader.machine.Snapshot().Stage("upload")
 	if err != nil {
 		t.Fatal(err)
+	}
+	commands = append(commands, &commandv1.Command{Op: &commandv1.Command_RestoreState{RestoreState: &commandv1.RestoreState{Upload: "upload"}}})
+	for _, c := range commands {
+		c.Version = fsm.CommandVersion
+	}
+	results, err := leader.Propose(testContext(t), commands)
+	if err != nil || results[len(results)-1].GetCode() != commandv1.Code_CODE_OK {
+		t.Fatalf("restore: %v, %v", results, err)
 	}
 }
 

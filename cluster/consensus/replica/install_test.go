@@ -13,14 +13,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// restore replaces the cluster's state by a copy of itself.
-func restore(t *testing.T, leader *member) error {
+// restore makes every server install a snapshot of the leader's state, as a leader of an earlier release does in a restore.
+func restore(_ *testing.T, leader *member) error {
 	var state bytes.Buffer
 	size, err := leader.machine.Snapshot().WriteTo(&state)
 	if err != nil {
 		return err
 	}
-	return leader.RestoreState(testContext(t), leader.Applied(), size, &state)
+	at := leader.Applied()
+	meta := &raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: at.Index, Term: at.Term, Size: size}
+	return leader.raft.Restore(meta, &state, 0)
 }
 
 // A restore leaves a hole in the log. A leader that took an older snapshot for its latest could

@@ -157,7 +157,8 @@ func (in *Installation) restoreSecret(ctx context.Context) error {
 	}
 	return errs.New(codes.FailedPrecondition, pki.ReasonForeignCA,
 		"this server's volume and Secret %s belong to different installations", secretName).
-		WithHint("delete the Secret to keep the volume's data, or delete the volume's claim and the pod")
+		WithHint("to keep the volume's data, save a copy of the Secret and delete it; " +
+			"delete the volume's claim and the pod only if the other servers are ready without this one")
 }
 
 // ensureSecret returns the keys in the Secret, which it creates from the result of

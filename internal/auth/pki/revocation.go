@@ -54,7 +54,7 @@ func (d Distrust) revokes(leaf *x509.Certificate) bool {
 	uri := leaf.URIs[0]
 	role, _, _ := strings.Cut(strings.TrimPrefix(uri.Path, "/"), "/")
 	switch {
-	case !Role(role).IsUser(), d.Founding && Role(role) == RoleOperator, d.SparesOffline && leaf.Subject.SerialNumber == "":
+	case !Role(role).IsUser(), d.Founding && Role(role) == RoleOperator, d.SparesOffline && IsOffline(leaf):
 		return false
 	case Fingerprint([]byte(spiffePrefix+uri.Host+uri.Path)) == d.Operator:
 		return Generation(leaf) < d.OperatorCutoff
@@ -124,6 +124,9 @@ func (r *Revocations) hasRetiredIssuer(chain []*x509.Certificate) bool {
 		return slices.Contains(r.Issuers, Fingerprint(c.RawSubjectPublicKeyInfo))
 	})
 }
+
+// IsOffline reports whether leaf was issued from the CA's files, and not by a cluster.
+func IsOffline(leaf *x509.Certificate) bool { return leaf.Subject.SerialNumber == "" }
 
 // Generation returns the Template.Cutoff of leaf or, without a cutoff, its time of issue.
 func Generation(leaf *x509.Certificate) int64 {

@@ -175,7 +175,6 @@ var Server = map[string]Rule{
 	peerSvc + "ProfileProcess":   {roles(pki.RoleServer), ScopeRole, Measures},
 	peerSvc + "FetchState":       {roles(pki.RoleServer), ScopeRole, Reads},
 	peerSvc + "StageSealKey":     {roles(pki.RoleServer), ScopeRole, Changes},
-	peerSvc + "Restore":          {roles(pki.RoleServer), ScopeRole, Changes},
 
 	// Enroll is also allowed without a certificate.
 	enrollSvc + "Enroll":         {anyone, ScopePublic, Authenticates},

@@ -19,11 +19,11 @@ const (
 
 // An AddressBook holds the addresses that a cluster's servers have advertised, newest
 // first. Old addresses stay until newer ones displace them, so a server with an outdated
-// membership cannot erase a working address. The book also holds the cluster's highest
-// epoch. It is safe for concurrent use.
+// membership cannot erase a working address. The book also remembers which cluster
+// that is, and its highest epoch. It is safe for concurrent use.
 type AddressBook struct {
-	path  string
-	epoch epochTracker
+	path   string
+	memory clusterMemory
 
 	mu        sync.Mutex
 	addresses []string // replaced, never modified
@@ -38,7 +38,7 @@ func OpenAddressBook(dir string) *AddressBook {
 	path := filepath.Join(dir, bookFile)
 	data, _ := os.ReadFile(path)
 	return &AddressBook{
-		path: path, epoch: epochTracker{path: filepath.Join(dir, epochFile)}, addresses: cleanAddresses(strings.Fields(string(data))),
+		path: path, memory: clusterMemory{dir: dir}, addresses: cleanAddresses(strings.Fields(string(data))),
 	}
 }
 

@@ -18,7 +18,7 @@ func TestBookOfReleasedNode(t *testing.T) {
 		if want := ft.Must(os.ReadFile(b.path)); strings.Join(b.list(), "\n")+"\n" != string(want) {
 			t.Errorf("%s: addresses = %q, want %q", commit, b.list(), want)
 		}
-		want := ft.Must(os.ReadFile(b.epoch.path))
+		want := ft.Must(os.ReadFile(filepath.Join(dir, epochFile)))
 		if e := parseEpoch(string(want)); fmt.Sprintln(e.lineage, e.number) != string(want) {
 			t.Errorf("%s: epoch = %v, want %q", commit, e, want)
 		}

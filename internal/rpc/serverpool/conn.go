@@ -115,6 +115,10 @@ func (c *Conn) Invoke(ctx context.Context, method string, args, reply any, opts 
 	var header metadata.MD
 	opts = append(slices.Clip(opts), grpc.Header(&header))
 	err := c.cc.Invoke(c.pool.addMetadata(ctx), method, args, reply, opts...)
+	// An enrollment connection has no health checks, so the answer to a renewal describes the cluster.
+	if refusal := c.checkCluster(header); refusal != nil {
+		return refusal
+	}
 	c.pool.revision.observe(header)
 	c.pool.revision.observeError(err)
 	return c.translateError(ctx, err)

@@ -13,7 +13,7 @@
 // A server can be reachable and still fail RPCs with Unavailable, for example
 // during an election. Only the affected RPC then moves to another server; working
 // streams stay where they are. The pool leaves a server that reports itself as not
-// serving if another one serves, and refuses one that has missed a recovery.
+// serving if another one serves, and refuses one that belongs to a separate cluster or has missed a recovery.
 //
 // A single address may be a load balancer, so the pool dials it again where it would
 // otherwise try another address, and tells servers apart by their certificates.

@@ -28,11 +28,7 @@ func (p *Pool) learn(conn *Conn, members []string) {
 	if len(members) == 0 {
 		return
 	}
-	addresses := make([]string, len(members))
-	for i, member := range members {
-		_, addresses[i], _ = strings.Cut(member, "@")
-	}
-	if err := p.cfg.Learned.add(addresses); err != nil {
+	if err := p.cfg.Learned.add(listAddresses(members)); err != nil {
 		p.cfg.Logger.Warn("failed to store the server list; it will be lost on exit", "err", err)
 	}
 	p.mu.Lock()
@@ -44,6 +40,15 @@ func (p *Pool) learn(conn *Conn, members []string) {
 		p.members = members
 		p.membersChanged.Broadcast()
 	}
+}
+
+// listAddresses returns the addresses in the values of MembersKey.
+func listAddresses(members []string) []string {
+	addresses := make([]string, len(members))
+	for i, member := range members {
+		_, addresses[i], _ = strings.Cut(member, "@")
+	}
+	return addresses
 }
 
 // learnedServers returns a server for each learned address that is not configured.

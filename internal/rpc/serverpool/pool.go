@@ -39,7 +39,7 @@ type Pool struct {
 	cfg              Config
 	servers          []*server
 	revision         revisionTracker
-	epoch            epochTracker // unless cfg.Learned is set
+	memory           clusterMemory // unless cfg.Learned is set
 	failovers, hangs atomic.Uint64
 	rtt, accessLease atomic.Int64
 	// slowdown is by how much the latest heartbeat interval exceeds that of a small cluster.

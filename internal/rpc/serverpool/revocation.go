@@ -27,7 +27,7 @@ func (p *Pool) AccessLease() time.Duration {
 }
 
 // syncAccess applies the headers of a health check. It returns an error if the server's
-// certificate is revoked or its epoch is over.
+// certificate is revoked, or its cluster is not the pool's.
 func (c *Conn) syncAccess(ctx context.Context, header metadata.MD) error {
 	src := c.pool.cfg.Credentials.Source
 	if src == nil {
@@ -37,7 +37,7 @@ func (c *Conn) syncAccess(ctx context.Context, header metadata.MD) error {
 	if err := src.Revocations().Check(c.chain); err != nil {
 		return err
 	}
-	if err := c.checkEpoch(header); err != nil {
+	if err := c.checkCluster(header); err != nil {
 		return err
 	}
 	if lease, err := time.ParseDuration(strings.Join(header.Get(LeaseKey), "")); err == nil {

@@ -58,7 +58,7 @@ func DialListedServers(ctx context.Context, c client.Context) (*Servers, error) 
 	s := &Servers{cluster: c}
 	// Of two addresses for one server, keep the later: login lists a load balancer first.
 	for _, server := range slices.Backward(s.dialListed(ctx)) {
-		if server.Err != nil || !s.has(server.Name) {
+		if server.Err != nil || !s.has(server) {
 			s.List = slices.Insert(s.List, 0, server)
 		}
 	}
@@ -132,8 +132,11 @@ func (s Server) rank() int {
 	return 2
 }
 
-func (s *Servers) has(name string) bool {
-	return slices.ContainsFunc(s.List, func(x Server) bool { return x.Name == name })
+// has reports whether s lists the server already. Separate clusters may use the same names.
+func (s *Servers) has(server Server) bool {
+	return slices.ContainsFunc(s.List, func(x Server) bool {
+		return x.Name == server.Name && x.Status.GetOrigin() == server.Status.GetOrigin()
+	})
 }
 
 // dialAll dials addresses concurrently and returns a result for each.

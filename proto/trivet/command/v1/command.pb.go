@@ -106,6 +106,8 @@ type Command struct {
 	//	*Command_RevokeToken
 	//	*Command_Tick
 	//	*Command_RaiseEpoch
+	//	*Command_StagePart
+	//	*Command_RestoreState
 	//	*Command_ArriveClient
 	//	*Command_ArriveAgent
 	//	*Command_Depart
@@ -322,6 +324,24 @@ func (x *Command) GetRaiseEpoch() *RaiseEpoch {
 	if x != nil {
 		if x, ok := x.Op.(*Command_RaiseEpoch); ok {
 			return x.RaiseEpoch
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetStagePart() *StagePart {
+	if x != nil {
+		if x, ok := x.Op.(*Command_StagePart); ok {
+			return x.StagePart
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRestoreState() *RestoreState {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RestoreState); ok {
+			return x.RestoreState
 		}
 	}
 	return nil
@@ -731,6 +751,14 @@ type Command_RaiseEpoch struct {
 	RaiseEpoch *RaiseEpoch `protobuf:"bytes,29,opt,name=raise_epoch,json=raiseEpoch,proto3,oneof"`
 }
 
+type Command_StagePart struct {
+	StagePart *StagePart `protobuf:"bytes,30,opt,name=stage_part,json=stagePart,proto3,oneof"`
+}
+
+type Command_RestoreState struct {
+	RestoreState *RestoreState `protobuf:"bytes,31,opt,name=restore_state,json=restoreState,proto3,oneof"`
+}
+
 type Command_ArriveClient struct {
 	ArriveClient *ArriveClient `protobuf:"bytes,32,opt,name=arrive_client,json=arriveClient,proto3,oneof"`
 }
@@ -910,6 +938,10 @@ func (*Command_RevokeToken) isCommand_Op() {}
 func (*Command_Tick) isCommand_Op() {}
 
 func (*Command_RaiseEpoch) isCommand_Op() {}
+
+func (*Command_StagePart) isCommand_Op() {}
+
+func (*Command_RestoreState) isCommand_Op() {}
 
 func (*Command_ArriveClient) isCommand_Op() {}
 
@@ -1231,6 +1263,146 @@ func (x *RaiseEpoch) GetDistrust() *Distrust {
 	return nil
 }
 
+// StagePart stores a part of the state that RestoreState will install. The
+// parts of an upload, in order, are a snapshot compressed with gzip. The first
+// one discards the parts of any other upload.
+type StagePart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random ID.
+	Upload string `protobuf:"bytes,1,opt,name=upload,proto3" json:"upload,omitempty"`
+	// Starts at 0.
+	Number        uint32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Data          []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StagePart) Reset() {
+	*x = StagePart{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StagePart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StagePart) ProtoMessage() {}
+
+func (x *StagePart) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StagePart.ProtoReflect.Descriptor instead.
+func (*StagePart) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *StagePart) GetUpload() string {
+	if x != nil {
+		return x.Upload
+	}
+	return ""
+}
+
+func (x *StagePart) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *StagePart) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+// RestoreState replaces the state with the staged one, except for the servers
+// and what has been revoked. It is idempotent.
+type RestoreState struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Upload string                 `protobuf:"bytes,1,opt,name=upload,proto3" json:"upload,omitempty"`
+	// The MetaRow.restore_epoch at which the operator asked. It keeps a delayed
+	// restore from undoing what has followed a later one.
+	IfRestoreEpoch uint64 `protobuf:"varint,2,opt,name=if_restore_epoch,json=ifRestoreEpoch,proto3" json:"if_restore_epoch,omitempty"`
+	// Set for servers with another root or keyring. It discards the staged keys,
+	// tokens and sessions.
+	NewKeys bool `protobuf:"varint,3,opt,name=new_keys,json=newKeys,proto3" json:"new_keys,omitempty"`
+	// The generation of the caller's certificate; see Distrust.
+	OperatorCutoff int64 `protobuf:"varint,4,opt,name=operator_cutoff,json=operatorCutoff,proto3" json:"operator_cutoff,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RestoreState) Reset() {
+	*x = RestoreState{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreState) ProtoMessage() {}
+
+func (x *RestoreState) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreState.ProtoReflect.Descriptor instead.
+func (*RestoreState) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RestoreState) GetUpload() string {
+	if x != nil {
+		return x.Upload
+	}
+	return ""
+}
+
+func (x *RestoreState) GetIfRestoreEpoch() uint64 {
+	if x != nil {
+		return x.IfRestoreEpoch
+	}
+	return 0
+}
+
+func (x *RestoreState) GetNewKeys() bool {
+	if x != nil {
+		return x.NewKeys
+	}
+	return false
+}
+
+func (x *RestoreState) GetOperatorCutoff() int64 {
+	if x != nil {
+		return x.OperatorCutoff
+	}
+	return 0
+}
+
 // PutServer registers a server process. It drops the stored results of the
 // previous process and rejects that process's later commands.
 type PutServer struct {
@@ -1245,7 +1417,7 @@ type PutServer struct {
 
 func (x *PutServer) Reset() {
 	*x = PutServer{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1257,7 +1429,7 @@ func (x *PutServer) String() string {
 func (*PutServer) ProtoMessage() {}
 
 func (x *PutServer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1270,7 +1442,7 @@ func (x *PutServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServer.ProtoReflect.Descriptor instead.
 func (*PutServer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{6}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PutServer) GetServer() *ServerRow {
@@ -1301,7 +1473,7 @@ type PutConfig struct {
 
 func (x *PutConfig) Reset() {
 	*x = PutConfig{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1485,7 @@ func (x *PutConfig) String() string {
 func (*PutConfig) ProtoMessage() {}
 
 func (x *PutConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1498,7 @@ func (x *PutConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutConfig.ProtoReflect.Descriptor instead.
 func (*PutConfig) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{7}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PutConfig) GetKey() string {
@@ -1361,7 +1533,7 @@ type DeleteConfig struct {
 
 func (x *DeleteConfig) Reset() {
 	*x = DeleteConfig{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1373,7 +1545,7 @@ func (x *DeleteConfig) String() string {
 func (*DeleteConfig) ProtoMessage() {}
 
 func (x *DeleteConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1386,7 +1558,7 @@ func (x *DeleteConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteConfig.ProtoReflect.Descriptor instead.
 func (*DeleteConfig) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{8}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DeleteConfig) GetKey() string {
@@ -1417,7 +1589,7 @@ type PutIdentity struct {
 
 func (x *PutIdentity) Reset() {
 	*x = PutIdentity{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1601,7 @@ func (x *PutIdentity) String() string {
 func (*PutIdentity) ProtoMessage() {}
 
 func (x *PutIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,7 +1614,7 @@ func (x *PutIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutIdentity.ProtoReflect.Descriptor instead.
 func (*PutIdentity) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{9}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PutIdentity) GetUri() string {
@@ -1492,7 +1664,7 @@ type CreateToken struct {
 
 func (x *CreateToken) Reset() {
 	*x = CreateToken{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1504,7 +1676,7 @@ func (x *CreateToken) String() string {
 func (*CreateToken) ProtoMessage() {}
 
 func (x *CreateToken) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1517,7 +1689,7 @@ func (x *CreateToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateToken.ProtoReflect.Descriptor instead.
 func (*CreateToken) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{10}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateToken) GetId() string {
@@ -1578,7 +1750,7 @@ type ConsumeToken struct {
 
 func (x *ConsumeToken) Reset() {
 	*x = ConsumeToken{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +1762,7 @@ func (x *ConsumeToken) String() string {
 func (*ConsumeToken) ProtoMessage() {}
 
 func (x *ConsumeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +1775,7 @@ func (x *ConsumeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumeToken.ProtoReflect.Descriptor instead.
 func (*ConsumeToken) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{11}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ConsumeToken) GetId() string {
@@ -1651,7 +1823,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1835,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1848,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RevokeToken) GetId() string {
@@ -1700,7 +1872,7 @@ type ArriveClient struct {
 
 func (x *ArriveClient) Reset() {
 	*x = ArriveClient{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +1884,7 @@ func (x *ArriveClient) String() string {
 func (*ArriveClient) ProtoMessage() {}
 
 func (x *ArriveClient) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +1897,7 @@ func (x *ArriveClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArriveClient.ProtoReflect.Descriptor instead.
 func (*ArriveClient) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{13}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ArriveClient) GetInfo() *ClientInfo {
@@ -1764,7 +1936,7 @@ type ArriveAgent struct {
 
 func (x *ArriveAgent) Reset() {
 	*x = ArriveAgent{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1948,7 @@ func (x *ArriveAgent) String() string {
 func (*ArriveAgent) ProtoMessage() {}
 
 func (x *ArriveAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +1961,7 @@ func (x *ArriveAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArriveAgent.ProtoReflect.Descriptor instead.
 func (*ArriveAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ArriveAgent) GetInfo() *AgentInfo {
@@ -1830,7 +2002,7 @@ type Depart struct {
 
 func (x *Depart) Reset() {
 	*x = Depart{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1842,7 +2014,7 @@ func (x *Depart) String() string {
 func (*Depart) ProtoMessage() {}
 
 func (x *Depart) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1855,7 +2027,7 @@ func (x *Depart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Depart.ProtoReflect.Descriptor instead.
 func (*Depart) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Depart) GetSessionId() string {
@@ -1876,7 +2048,7 @@ type ExpireSessions struct {
 
 func (x *ExpireSessions) Reset() {
 	*x = ExpireSessions{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1888,7 +2060,7 @@ func (x *ExpireSessions) String() string {
 func (*ExpireSessions) ProtoMessage() {}
 
 func (x *ExpireSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1901,7 +2073,7 @@ func (x *ExpireSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpireSessions.ProtoReflect.Descriptor instead.
 func (*ExpireSessions) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{16}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ExpireSessions) GetItems() []*ExpireSessions_Item {
@@ -1923,7 +2095,7 @@ type SetSessionPresence struct {
 
 func (x *SetSessionPresence) Reset() {
 	*x = SetSessionPresence{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +2107,7 @@ func (x *SetSessionPresence) String() string {
 func (*SetSessionPresence) ProtoMessage() {}
 
 func (x *SetSessionPresence) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2120,7 @@ func (x *SetSessionPresence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSessionPresence.ProtoReflect.Descriptor instead.
 func (*SetSessionPresence) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetSessionPresence) GetAbsent() []string {
@@ -1976,7 +2148,7 @@ type SetGeneration struct {
 
 func (x *SetGeneration) Reset() {
 	*x = SetGeneration{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1988,7 +2160,7 @@ func (x *SetGeneration) String() string {
 func (*SetGeneration) ProtoMessage() {}
 
 func (x *SetGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2001,7 +2173,7 @@ func (x *SetGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGeneration.ProtoReflect.Descriptor instead.
 func (*SetGeneration) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{18}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetGeneration) GetSessionId() string {
@@ -2037,7 +2209,7 @@ type CreateIntercept struct {
 
 func (x *CreateIntercept) Reset() {
 	*x = CreateIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2221,7 @@ func (x *CreateIntercept) String() string {
 func (*CreateIntercept) ProtoMessage() {}
 
 func (x *CreateIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +2234,7 @@ func (x *CreateIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateIntercept.ProtoReflect.Descriptor instead.
 func (*CreateIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{19}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CreateIntercept) GetSessionId() string {
@@ -2120,7 +2292,7 @@ type RemoveIntercept struct {
 
 func (x *RemoveIntercept) Reset() {
 	*x = RemoveIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2132,7 +2304,7 @@ func (x *RemoveIntercept) String() string {
 func (*RemoveIntercept) ProtoMessage() {}
 
 func (x *RemoveIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2145,7 +2317,7 @@ func (x *RemoveIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveIntercept.ProtoReflect.Descriptor instead.
 func (*RemoveIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{20}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveIntercept) GetSessionId() string {
@@ -2181,7 +2353,7 @@ type ReviewIntercept struct {
 
 func (x *ReviewIntercept) Reset() {
 	*x = ReviewIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2365,7 @@ func (x *ReviewIntercept) String() string {
 func (*ReviewIntercept) ProtoMessage() {}
 
 func (x *ReviewIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2378,7 @@ func (x *ReviewIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewIntercept.ProtoReflect.Descriptor instead.
 func (*ReviewIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{21}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReviewIntercept) GetReview() *Review {
@@ -2247,7 +2419,7 @@ type SetIntercept struct {
 
 func (x *SetIntercept) Reset() {
 	*x = SetIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2431,7 @@ func (x *SetIntercept) String() string {
 func (*SetIntercept) ProtoMessage() {}
 
 func (x *SetIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2444,7 @@ func (x *SetIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetIntercept.ProtoReflect.Descriptor instead.
 func (*SetIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetIntercept) GetId() string {
@@ -2348,7 +2520,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2360,7 +2532,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2373,7 +2545,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PutNode) GetNode() *NodeRow {
@@ -2394,7 +2566,7 @@ type ReportWorkloads struct {
 
 func (x *ReportWorkloads) Reset() {
 	*x = ReportWorkloads{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2578,7 @@ func (x *ReportWorkloads) String() string {
 func (*ReportWorkloads) ProtoMessage() {}
 
 func (x *ReportWorkloads) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2591,7 @@ func (x *ReportWorkloads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWorkloads.ProtoReflect.Descriptor instead.
 func (*ReportWorkloads) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReportWorkloads) GetNode() string {
@@ -2449,7 +2621,7 @@ type HoldWorkload struct {
 
 func (x *HoldWorkload) Reset() {
 	*x = HoldWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2633,7 @@ func (x *HoldWorkload) String() string {
 func (*HoldWorkload) ProtoMessage() {}
 
 func (x *HoldWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2646,7 @@ func (x *HoldWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldWorkload.ProtoReflect.Descriptor instead.
 func (*HoldWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HoldWorkload) GetSessionId() string {
@@ -2504,7 +2676,7 @@ type SyncWorkload struct {
 
 func (x *SyncWorkload) Reset() {
 	*x = SyncWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2516,7 +2688,7 @@ func (x *SyncWorkload) String() string {
 func (*SyncWorkload) ProtoMessage() {}
 
 func (x *SyncWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2529,7 +2701,7 @@ func (x *SyncWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncWorkload.ProtoReflect.Descriptor instead.
 func (*SyncWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SyncWorkload) GetWorkload() *WorkloadRow {
@@ -2557,7 +2729,7 @@ type DropWorkload struct {
 
 func (x *DropWorkload) Reset() {
 	*x = DropWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2741,7 @@ func (x *DropWorkload) String() string {
 func (*DropWorkload) ProtoMessage() {}
 
 func (x *DropWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2754,7 @@ func (x *DropWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropWorkload.ProtoReflect.Descriptor instead.
 func (*DropWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DropWorkload) GetNamespace() string {
@@ -2612,7 +2784,7 @@ type WorkloadReport struct {
 
 func (x *WorkloadReport) Reset() {
 	*x = WorkloadReport{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2796,7 @@ func (x *WorkloadReport) String() string {
 func (*WorkloadReport) ProtoMessage() {}
 
 func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2809,7 @@ func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadReport.ProtoReflect.Descriptor instead.
 func (*WorkloadReport) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WorkloadReport) GetNamespace() string {
@@ -2680,7 +2852,7 @@ type EnsureAgent struct {
 
 func (x *EnsureAgent) Reset() {
 	*x = EnsureAgent{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2692,7 +2864,7 @@ func (x *EnsureAgent) String() string {
 func (*EnsureAgent) ProtoMessage() {}
 
 func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2705,7 +2877,7 @@ func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureAgent.ProtoReflect.Descriptor instead.
 func (*EnsureAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *EnsureAgent) GetSessionId() string {
@@ -2744,7 +2916,7 @@ type UninstallAgents struct {
 
 func (x *UninstallAgents) Reset() {
 	*x = UninstallAgents{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2756,7 +2928,7 @@ func (x *UninstallAgents) String() string {
 func (*UninstallAgents) ProtoMessage() {}
 
 func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2769,7 +2941,7 @@ func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UninstallAgents.ProtoReflect.Descriptor instead.
 func (*UninstallAgents) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *UninstallAgents) GetSessionId() string {
@@ -2806,7 +2978,7 @@ type DrainNode struct {
 
 func (x *DrainNode) Reset() {
 	*x = DrainNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +2990,7 @@ func (x *DrainNode) String() string {
 func (*DrainNode) ProtoMessage() {}
 
 func (x *DrainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +3003,7 @@ func (x *DrainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNode.ProtoReflect.Descriptor instead.
 func (*DrainNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DrainNode) GetName() string {
@@ -2867,7 +3039,7 @@ type CompleteDrain struct {
 
 func (x *CompleteDrain) Reset() {
 	*x = CompleteDrain{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +3051,7 @@ func (x *CompleteDrain) String() string {
 func (*CompleteDrain) ProtoMessage() {}
 
 func (x *CompleteDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +3064,7 @@ func (x *CompleteDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteDrain.ProtoReflect.Descriptor instead.
 func (*CompleteDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CompleteDrain) GetName() string {
@@ -2927,7 +3099,7 @@ type ReportSandboxes struct {
 
 func (x *ReportSandboxes) Reset() {
 	*x = ReportSandboxes{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2939,7 +3111,7 @@ func (x *ReportSandboxes) String() string {
 func (*ReportSandboxes) ProtoMessage() {}
 
 func (x *ReportSandboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2952,7 +3124,7 @@ func (x *ReportSandboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportSandboxes.ProtoReflect.Descriptor instead.
 func (*ReportSandboxes) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReportSandboxes) GetNode() string {
@@ -2979,7 +3151,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3163,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3176,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RemoveNode) GetName() string {
@@ -3025,7 +3197,7 @@ type RemoveServer struct {
 
 func (x *RemoveServer) Reset() {
 	*x = RemoveServer{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3209,7 @@ func (x *RemoveServer) String() string {
 func (*RemoveServer) ProtoMessage() {}
 
 func (x *RemoveServer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3222,7 @@ func (x *RemoveServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServer.ProtoReflect.Descriptor instead.
 func (*RemoveServer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RemoveServer) GetId() string {
@@ -3075,7 +3247,7 @@ type PutKey struct {
 
 func (x *PutKey) Reset() {
 	*x = PutKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3259,7 @@ func (x *PutKey) String() string {
 func (*PutKey) ProtoMessage() {}
 
 func (x *PutKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3272,7 @@ func (x *PutKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutKey.ProtoReflect.Descriptor instead.
 func (*PutKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PutKey) GetKey() *KeyRow {
@@ -3137,7 +3309,7 @@ type Retirement struct {
 
 func (x *Retirement) Reset() {
 	*x = Retirement{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3321,7 @@ func (x *Retirement) String() string {
 func (*Retirement) ProtoMessage() {}
 
 func (x *Retirement) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3334,7 @@ func (x *Retirement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retirement.ProtoReflect.Descriptor instead.
 func (*Retirement) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Retirement) GetKept() []string {
@@ -3190,7 +3362,7 @@ type PutPolicy struct {
 
 func (x *PutPolicy) Reset() {
 	*x = PutPolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3202,7 +3374,7 @@ func (x *PutPolicy) String() string {
 func (*PutPolicy) ProtoMessage() {}
 
 func (x *PutPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3215,7 +3387,7 @@ func (x *PutPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicy.ProtoReflect.Descriptor instead.
 func (*PutPolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PutPolicy) GetPolicy() *PolicyRow {
@@ -3242,7 +3414,7 @@ type DeletePolicy struct {
 
 func (x *DeletePolicy) Reset() {
 	*x = DeletePolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3254,7 +3426,7 @@ func (x *DeletePolicy) String() string {
 func (*DeletePolicy) ProtoMessage() {}
 
 func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3267,7 +3439,7 @@ func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicy.ProtoReflect.Descriptor instead.
 func (*DeletePolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeletePolicy) GetName() string {
@@ -3289,7 +3461,7 @@ type SetLimits struct {
 
 func (x *SetLimits) Reset() {
 	*x = SetLimits{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3301,7 +3473,7 @@ func (x *SetLimits) String() string {
 func (*SetLimits) ProtoMessage() {}
 
 func (x *SetLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3314,7 +3486,7 @@ func (x *SetLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimits.ProtoReflect.Descriptor instead.
 func (*SetLimits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetLimits) GetLimits() *Limits {
@@ -3368,7 +3540,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3552,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3565,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3665,7 +3837,7 @@ type AuditText struct {
 
 func (x *AuditText) Reset() {
 	*x = AuditText{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3677,7 +3849,7 @@ func (x *AuditText) String() string {
 func (*AuditText) ProtoMessage() {}
 
 func (x *AuditText) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3690,7 +3862,7 @@ func (x *AuditText) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditText.ProtoReflect.Descriptor instead.
 func (*AuditText) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AuditText) GetAction() string {
@@ -3724,7 +3896,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3908,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3921,7 @@ func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpireSessions_Item.ProtoReflect.Descriptor instead.
 func (*ExpireSessions_Item) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{16, 0}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{18, 0}
 }
 
 func (x *ExpireSessions_Item) GetSessionId() string {
@@ -3772,7 +3944,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x8c\x1e\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x93\x1f\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3795,7 +3967,10 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\frevoke_token\x18\x17 \x01(\v2\x1e.trivet.command.v1.RevokeTokenH\x00R\vrevokeToken\x12-\n" +
 	"\x04tick\x18\x1c \x01(\v2\x17.trivet.command.v1.TickH\x00R\x04tick\x12@\n" +
 	"\vraise_epoch\x18\x1d \x01(\v2\x1d.trivet.command.v1.RaiseEpochH\x00R\n" +
-	"raiseEpoch\x12F\n" +
+	"raiseEpoch\x12=\n" +
+	"\n" +
+	"stage_part\x18\x1e \x01(\v2\x1c.trivet.command.v1.StagePartH\x00R\tstagePart\x12F\n" +
+	"\rrestore_state\x18\x1f \x01(\v2\x1f.trivet.command.v1.RestoreStateH\x00R\frestoreState\x12F\n" +
 	"\rarrive_client\x18  \x01(\v2\x1f.trivet.command.v1.ArriveClientH\x00R\farriveClient\x12C\n" +
 	"\farrive_agent\x18! \x01(\v2\x1e.trivet.command.v1.ArriveAgentH\x00R\varriveAgent\x123\n" +
 	"\x06depart\x18\" \x01(\v2\x19.trivet.command.v1.DepartH\x00R\x06depart\x12L\n" +
@@ -3859,7 +4034,16 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"RaiseEpoch\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x127\n" +
-	"\bdistrust\x18\x02 \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\"\x8b\x01\n" +
+	"\bdistrust\x18\x02 \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\"O\n" +
+	"\tStagePart\x12\x16\n" +
+	"\x06upload\x18\x01 \x01(\tR\x06upload\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"\x94\x01\n" +
+	"\fRestoreState\x12\x16\n" +
+	"\x06upload\x18\x01 \x01(\tR\x06upload\x12(\n" +
+	"\x10if_restore_epoch\x18\x02 \x01(\x04R\x0eifRestoreEpoch\x12\x19\n" +
+	"\bnew_keys\x18\x03 \x01(\bR\anewKeys\x12'\n" +
+	"\x0foperator_cutoff\x18\x04 \x01(\x03R\x0eoperatorCutoff\"\x8b\x01\n" +
 	"\tPutServer\x124\n" +
 	"\x06server\x18\x01 \x01(\v2\x1c.trivet.command.v1.ServerRowR\x06server\x121\n" +
 	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
@@ -4060,7 +4244,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),               // 0: trivet.command.v1.Entry
 	(*Command)(nil),             // 1: trivet.command.v1.Command
@@ -4068,182 +4252,186 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*InitCluster)(nil),         // 3: trivet.command.v1.InitCluster
 	(*Tick)(nil),                // 4: trivet.command.v1.Tick
 	(*RaiseEpoch)(nil),          // 5: trivet.command.v1.RaiseEpoch
-	(*PutServer)(nil),           // 6: trivet.command.v1.PutServer
-	(*PutConfig)(nil),           // 7: trivet.command.v1.PutConfig
-	(*DeleteConfig)(nil),        // 8: trivet.command.v1.DeleteConfig
-	(*PutIdentity)(nil),         // 9: trivet.command.v1.PutIdentity
-	(*CreateToken)(nil),         // 10: trivet.command.v1.CreateToken
-	(*ConsumeToken)(nil),        // 11: trivet.command.v1.ConsumeToken
-	(*RevokeToken)(nil),         // 12: trivet.command.v1.RevokeToken
-	(*ArriveClient)(nil),        // 13: trivet.command.v1.ArriveClient
-	(*ArriveAgent)(nil),         // 14: trivet.command.v1.ArriveAgent
-	(*Depart)(nil),              // 15: trivet.command.v1.Depart
-	(*ExpireSessions)(nil),      // 16: trivet.command.v1.ExpireSessions
-	(*SetSessionPresence)(nil),  // 17: trivet.command.v1.SetSessionPresence
-	(*SetGeneration)(nil),       // 18: trivet.command.v1.SetGeneration
-	(*CreateIntercept)(nil),     // 19: trivet.command.v1.CreateIntercept
-	(*RemoveIntercept)(nil),     // 20: trivet.command.v1.RemoveIntercept
-	(*ReviewIntercept)(nil),     // 21: trivet.command.v1.ReviewIntercept
-	(*SetIntercept)(nil),        // 22: trivet.command.v1.SetIntercept
-	(*PutNode)(nil),             // 23: trivet.command.v1.PutNode
-	(*ReportWorkloads)(nil),     // 24: trivet.command.v1.ReportWorkloads
-	(*HoldWorkload)(nil),        // 25: trivet.command.v1.HoldWorkload
-	(*SyncWorkload)(nil),        // 26: trivet.command.v1.SyncWorkload
-	(*DropWorkload)(nil),        // 27: trivet.command.v1.DropWorkload
-	(*WorkloadReport)(nil),      // 28: trivet.command.v1.WorkloadReport
-	(*EnsureAgent)(nil),         // 29: trivet.command.v1.EnsureAgent
-	(*UninstallAgents)(nil),     // 30: trivet.command.v1.UninstallAgents
-	(*DrainNode)(nil),           // 31: trivet.command.v1.DrainNode
-	(*CompleteDrain)(nil),       // 32: trivet.command.v1.CompleteDrain
-	(*ReportSandboxes)(nil),     // 33: trivet.command.v1.ReportSandboxes
-	(*RemoveNode)(nil),          // 34: trivet.command.v1.RemoveNode
-	(*RemoveServer)(nil),        // 35: trivet.command.v1.RemoveServer
-	(*PutKey)(nil),              // 36: trivet.command.v1.PutKey
-	(*Retirement)(nil),          // 37: trivet.command.v1.Retirement
-	(*PutPolicy)(nil),           // 38: trivet.command.v1.PutPolicy
-	(*DeletePolicy)(nil),        // 39: trivet.command.v1.DeletePolicy
-	(*SetLimits)(nil),           // 40: trivet.command.v1.SetLimits
-	(*Result)(nil),              // 41: trivet.command.v1.Result
-	(*AuditText)(nil),           // 42: trivet.command.v1.AuditText
-	(*ExpireSessions_Item)(nil), // 43: trivet.command.v1.ExpireSessions.Item
-	nil,                         // 44: trivet.command.v1.ReportSandboxes.PodsEntry
-	(*PutBundle)(nil),           // 45: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),      // 46: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),        // 47: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),     // 48: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),      // 49: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),      // 50: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),        // 51: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),      // 52: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),      // 53: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
-	(*ReportCounts)(nil),        // 56: trivet.command.v1.ReportCounts
-	(*PutQuestion)(nil),         // 57: trivet.command.v1.PutQuestion
-	(*EndQuestion)(nil),         // 58: trivet.command.v1.EndQuestion
-	(*Distrust)(nil),            // 59: trivet.command.v1.Distrust
-	(*ServerRow)(nil),           // 60: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 61: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 62: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 63: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 64: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 65: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 66: trivet.command.v1.Review
-	(Disposition)(0),            // 67: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 68: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 69: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 70: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 71: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 72: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 73: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 74: trivet.command.v1.Limits
-	(Code)(0),                   // 75: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 76: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 77: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 78: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 79: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 80: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 81: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 82: trivet.command.v1.RolloutRow
-	(*QuestionRow)(nil),         // 83: trivet.command.v1.QuestionRow
+	(*StagePart)(nil),           // 6: trivet.command.v1.StagePart
+	(*RestoreState)(nil),        // 7: trivet.command.v1.RestoreState
+	(*PutServer)(nil),           // 8: trivet.command.v1.PutServer
+	(*PutConfig)(nil),           // 9: trivet.command.v1.PutConfig
+	(*DeleteConfig)(nil),        // 10: trivet.command.v1.DeleteConfig
+	(*PutIdentity)(nil),         // 11: trivet.command.v1.PutIdentity
+	(*CreateToken)(nil),         // 12: trivet.command.v1.CreateToken
+	(*ConsumeToken)(nil),        // 13: trivet.command.v1.ConsumeToken
+	(*RevokeToken)(nil),         // 14: trivet.command.v1.RevokeToken
+	(*ArriveClient)(nil),        // 15: trivet.command.v1.ArriveClient
+	(*ArriveAgent)(nil),         // 16: trivet.command.v1.ArriveAgent
+	(*Depart)(nil),              // 17: trivet.command.v1.Depart
+	(*ExpireSessions)(nil),      // 18: trivet.command.v1.ExpireSessions
+	(*SetSessionPresence)(nil),  // 19: trivet.command.v1.SetSessionPresence
+	(*SetGeneration)(nil),       // 20: trivet.command.v1.SetGeneration
+	(*CreateIntercept)(nil),     // 21: trivet.command.v1.CreateIntercept
+	(*RemoveIntercept)(nil),     // 22: trivet.command.v1.RemoveIntercept
+	(*ReviewIntercept)(nil),     // 23: trivet.command.v1.ReviewIntercept
+	(*SetIntercept)(nil),        // 24: trivet.command.v1.SetIntercept
+	(*PutNode)(nil),             // 25: trivet.command.v1.PutNode
+	(*ReportWorkloads)(nil),     // 26: trivet.command.v1.ReportWorkloads
+	(*HoldWorkload)(nil),        // 27: trivet.command.v1.HoldWorkload
+	(*SyncWorkload)(nil),        // 28: trivet.command.v1.SyncWorkload
+	(*DropWorkload)(nil),        // 29: trivet.command.v1.DropWorkload
+	(*WorkloadReport)(nil),      // 30: trivet.command.v1.WorkloadReport
+	(*EnsureAgent)(nil),         // 31: trivet.command.v1.EnsureAgent
+	(*UninstallAgents)(nil),     // 32: trivet.command.v1.UninstallAgents
+	(*DrainNode)(nil),           // 33: trivet.command.v1.DrainNode
+	(*CompleteDrain)(nil),       // 34: trivet.command.v1.CompleteDrain
+	(*ReportSandboxes)(nil),     // 35: trivet.command.v1.ReportSandboxes
+	(*RemoveNode)(nil),          // 36: trivet.command.v1.RemoveNode
+	(*RemoveServer)(nil),        // 37: trivet.command.v1.RemoveServer
+	(*PutKey)(nil),              // 38: trivet.command.v1.PutKey
+	(*Retirement)(nil),          // 39: trivet.command.v1.Retirement
+	(*PutPolicy)(nil),           // 40: trivet.command.v1.PutPolicy
+	(*DeletePolicy)(nil),        // 41: trivet.command.v1.DeletePolicy
+	(*SetLimits)(nil),           // 42: trivet.command.v1.SetLimits
+	(*Result)(nil),              // 43: trivet.command.v1.Result
+	(*AuditText)(nil),           // 44: trivet.command.v1.AuditText
+	(*ExpireSessions_Item)(nil), // 45: trivet.command.v1.ExpireSessions.Item
+	nil,                         // 46: trivet.command.v1.ReportSandboxes.PodsEntry
+	(*PutBundle)(nil),           // 47: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),      // 48: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),        // 49: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),     // 50: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),      // 51: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),      // 52: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),        // 53: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),      // 54: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),      // 55: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),     // 56: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),     // 57: trivet.command.v1.SetNodePresence
+	(*ReportCounts)(nil),        // 58: trivet.command.v1.ReportCounts
+	(*PutQuestion)(nil),         // 59: trivet.command.v1.PutQuestion
+	(*EndQuestion)(nil),         // 60: trivet.command.v1.EndQuestion
+	(*Distrust)(nil),            // 61: trivet.command.v1.Distrust
+	(*ServerRow)(nil),           // 62: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 63: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 64: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 65: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 66: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 67: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 68: trivet.command.v1.Review
+	(Disposition)(0),            // 69: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 70: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 71: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 72: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 73: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 74: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 75: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 76: trivet.command.v1.Limits
+	(Code)(0),                   // 77: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 78: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 79: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 80: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 81: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 82: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 83: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 84: trivet.command.v1.RolloutRow
+	(*QuestionRow)(nil),         // 85: trivet.command.v1.QuestionRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
 	2,  // 1: trivet.command.v1.Command.request_id:type_name -> trivet.command.v1.RequestId
 	3,  // 2: trivet.command.v1.Command.init_cluster:type_name -> trivet.command.v1.InitCluster
-	6,  // 3: trivet.command.v1.Command.put_server:type_name -> trivet.command.v1.PutServer
-	7,  // 4: trivet.command.v1.Command.put_config:type_name -> trivet.command.v1.PutConfig
-	8,  // 5: trivet.command.v1.Command.delete_config:type_name -> trivet.command.v1.DeleteConfig
-	9,  // 6: trivet.command.v1.Command.put_identity:type_name -> trivet.command.v1.PutIdentity
-	10, // 7: trivet.command.v1.Command.create_token:type_name -> trivet.command.v1.CreateToken
-	11, // 8: trivet.command.v1.Command.consume_token:type_name -> trivet.command.v1.ConsumeToken
-	12, // 9: trivet.command.v1.Command.revoke_token:type_name -> trivet.command.v1.RevokeToken
+	8,  // 3: trivet.command.v1.Command.put_server:type_name -> trivet.command.v1.PutServer
+	9,  // 4: trivet.command.v1.Command.put_config:type_name -> trivet.command.v1.PutConfig
+	10, // 5: trivet.command.v1.Command.delete_config:type_name -> trivet.command.v1.DeleteConfig
+	11, // 6: trivet.command.v1.Command.put_identity:type_name -> trivet.command.v1.PutIdentity
+	12, // 7: trivet.command.v1.Command.create_token:type_name -> trivet.command.v1.CreateToken
+	13, // 8: trivet.command.v1.Command.consume_token:type_name -> trivet.command.v1.ConsumeToken
+	14, // 9: trivet.command.v1.Command.revoke_token:type_name -> trivet.command.v1.RevokeToken
 	4,  // 10: trivet.command.v1.Command.tick:type_name -> trivet.command.v1.Tick
 	5,  // 11: trivet.command.v1.Command.raise_epoch:type_name -> trivet.command.v1.RaiseEpoch
-	13, // 12: trivet.command.v1.Command.arrive_client:type_name -> trivet.command.v1.ArriveClient
-	14, // 13: trivet.command.v1.Command.arrive_agent:type_name -> trivet.command.v1.ArriveAgent
-	15, // 14: trivet.command.v1.Command.depart:type_name -> trivet.command.v1.Depart
-	16, // 15: trivet.command.v1.Command.expire_sessions:type_name -> trivet.command.v1.ExpireSessions
-	17, // 16: trivet.command.v1.Command.set_session_presence:type_name -> trivet.command.v1.SetSessionPresence
-	18, // 17: trivet.command.v1.Command.set_generation:type_name -> trivet.command.v1.SetGeneration
-	19, // 18: trivet.command.v1.Command.create_intercept:type_name -> trivet.command.v1.CreateIntercept
-	20, // 19: trivet.command.v1.Command.remove_intercept:type_name -> trivet.command.v1.RemoveIntercept
-	21, // 20: trivet.command.v1.Command.review_intercept:type_name -> trivet.command.v1.ReviewIntercept
-	22, // 21: trivet.command.v1.Command.set_intercept:type_name -> trivet.command.v1.SetIntercept
-	23, // 22: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
-	24, // 23: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
-	29, // 24: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
-	34, // 25: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
-	30, // 26: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
-	25, // 27: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
-	26, // 28: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
-	27, // 29: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
-	31, // 30: trivet.command.v1.Command.drain_node:type_name -> trivet.command.v1.DrainNode
-	32, // 31: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
-	33, // 32: trivet.command.v1.Command.report_sandboxes:type_name -> trivet.command.v1.ReportSandboxes
-	35, // 33: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
-	36, // 34: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
-	38, // 35: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
-	39, // 36: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
-	40, // 37: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	45, // 38: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	46, // 39: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	47, // 40: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	48, // 41: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	49, // 42: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	50, // 43: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	51, // 44: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	52, // 45: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	53, // 46: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	54, // 47: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	55, // 48: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	56, // 49: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
-	57, // 50: trivet.command.v1.Command.put_question:type_name -> trivet.command.v1.PutQuestion
-	58, // 51: trivet.command.v1.Command.end_question:type_name -> trivet.command.v1.EndQuestion
-	59, // 52: trivet.command.v1.InitCluster.distrust:type_name -> trivet.command.v1.Distrust
-	59, // 53: trivet.command.v1.RaiseEpoch.distrust:type_name -> trivet.command.v1.Distrust
-	60, // 54: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	61, // 55: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	62, // 56: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	63, // 57: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	43, // 58: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	64, // 59: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	65, // 60: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	66, // 61: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	67, // 62: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	68, // 63: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	69, // 64: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 65: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	70, // 66: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	70, // 67: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	71, // 68: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	44, // 69: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
-	72, // 70: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	37, // 71: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	72, // 72: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	73, // 73: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	74, // 74: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	74, // 75: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	75, // 76: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	42, // 77: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
-	76, // 78: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	77, // 79: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	69, // 80: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	70, // 81: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	78, // 82: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	79, // 83: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	60, // 84: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	72, // 85: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	73, // 86: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	80, // 87: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	81, // 88: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	82, // 89: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	83, // 90: trivet.command.v1.Result.question:type_name -> trivet.command.v1.QuestionRow
-	91, // [91:91] is the sub-list for method output_type
-	91, // [91:91] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	6,  // 12: trivet.command.v1.Command.stage_part:type_name -> trivet.command.v1.StagePart
+	7,  // 13: trivet.command.v1.Command.restore_state:type_name -> trivet.command.v1.RestoreState
+	15, // 14: trivet.command.v1.Command.arrive_client:type_name -> trivet.command.v1.ArriveClient
+	16, // 15: trivet.command.v1.Command.arrive_agent:type_name -> trivet.command.v1.ArriveAgent
+	17, // 16: trivet.command.v1.Command.depart:type_name -> trivet.command.v1.Depart
+	18, // 17: trivet.command.v1.Command.expire_sessions:type_name -> trivet.command.v1.ExpireSessions
+	19, // 18: trivet.command.v1.Command.set_session_presence:type_name -> trivet.command.v1.SetSessionPresence
+	20, // 19: trivet.command.v1.Command.set_generation:type_name -> trivet.command.v1.SetGeneration
+	21, // 20: trivet.command.v1.Command.create_intercept:type_name -> trivet.command.v1.CreateIntercept
+	22, // 21: trivet.command.v1.Command.remove_intercept:type_name -> trivet.command.v1.RemoveIntercept
+	23, // 22: trivet.command.v1.Command.review_intercept:type_name -> trivet.command.v1.ReviewIntercept
+	24, // 23: trivet.command.v1.Command.set_intercept:type_name -> trivet.command.v1.SetIntercept
+	25, // 24: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
+	26, // 25: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
+	31, // 26: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
+	36, // 27: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
+	32, // 28: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
+	27, // 29: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
+	28, // 30: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
+	29, // 31: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
+	33, // 32: trivet.command.v1.Command.drain_node:type_name -> trivet.command.v1.DrainNode
+	34, // 33: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
+	35, // 34: trivet.command.v1.Command.report_sandboxes:type_name -> trivet.command.v1.ReportSandboxes
+	37, // 35: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
+	38, // 36: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
+	40, // 37: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
+	41, // 38: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
+	42, // 39: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
+	47, // 40: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	48, // 41: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	49, // 42: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	50, // 43: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	51, // 44: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	52, // 45: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	53, // 46: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	54, // 47: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	55, // 48: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	56, // 49: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	57, // 50: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	58, // 51: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
+	59, // 52: trivet.command.v1.Command.put_question:type_name -> trivet.command.v1.PutQuestion
+	60, // 53: trivet.command.v1.Command.end_question:type_name -> trivet.command.v1.EndQuestion
+	61, // 54: trivet.command.v1.InitCluster.distrust:type_name -> trivet.command.v1.Distrust
+	61, // 55: trivet.command.v1.RaiseEpoch.distrust:type_name -> trivet.command.v1.Distrust
+	62, // 56: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	63, // 57: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	64, // 58: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	65, // 59: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	45, // 60: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	66, // 61: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	67, // 62: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	68, // 63: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	69, // 64: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	70, // 65: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	71, // 66: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	30, // 67: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	72, // 68: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	72, // 69: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	73, // 70: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	46, // 71: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
+	74, // 72: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	39, // 73: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	74, // 74: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	75, // 75: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	76, // 76: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	76, // 77: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	77, // 78: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	44, // 79: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	78, // 80: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	79, // 81: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	71, // 82: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	72, // 83: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	80, // 84: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	81, // 85: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	62, // 86: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	74, // 87: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	75, // 88: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	82, // 89: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	83, // 90: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	84, // 91: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	85, // 92: trivet.command.v1.Result.question:type_name -> trivet.command.v1.QuestionRow
+	93, // [93:93] is the sub-list for method output_type
+	93, // [93:93] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4265,6 +4453,8 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_RevokeToken)(nil),
 		(*Command_Tick)(nil),
 		(*Command_RaiseEpoch)(nil),
+		(*Command_StagePart)(nil),
+		(*Command_RestoreState)(nil),
 		(*Command_ArriveClient)(nil),
 		(*Command_ArriveAgent)(nil),
 		(*Command_Depart)(nil),
@@ -4306,12 +4496,12 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_PutQuestion)(nil),
 		(*Command_EndQuestion)(nil),
 	}
-	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[36].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[9].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[10].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[38].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[41].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[40].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[43].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -4332,7 +4522,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

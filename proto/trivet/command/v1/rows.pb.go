@@ -2737,9 +2737,14 @@ type MetaRow struct {
 	// The Command.clock_offset to which the deadlines in all rows refer.
 	ClockOffset int64 `protobuf:"varint,12,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
 	// Unset if the cluster has always known its denials.
-	Distrust      *Distrust `protobuf:"bytes,13,opt,name=distrust,proto3" json:"distrust,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Distrust *Distrust `protobuf:"bytes,13,opt,name=distrust,proto3" json:"distrust,omitempty"`
+	// The lineage with which the servers began. Empty until a restore, which may
+	// bring another lineage.
+	Origin string `protobuf:"bytes,14,opt,name=origin,proto3" json:"origin,omitempty"`
+	// The upload that the latest restore has installed.
+	RestoredUpload string `protobuf:"bytes,15,opt,name=restored_upload,json=restoredUpload,proto3" json:"restored_upload,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MetaRow) Reset() {
@@ -2828,6 +2833,106 @@ func (x *MetaRow) GetDistrust() *Distrust {
 	return nil
 }
 
+func (x *MetaRow) GetOrigin() string {
+	if x != nil {
+		return x.Origin
+	}
+	return ""
+}
+
+func (x *MetaRow) GetRestoredUpload() string {
+	if x != nil {
+		return x.RestoredUpload
+	}
+	return ""
+}
+
+// PartRow is a part of the state that a restore is about to install.
+type PartRow struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in StagePart.
+	Upload         string `protobuf:"bytes,1,opt,name=upload,proto3" json:"upload,omitempty"`
+	Number         uint32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Data           []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	CreatedAt      int64  `protobuf:"varint,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	CreateRevision uint64 `protobuf:"varint,5,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	ModifyRevision uint64 `protobuf:"varint,6,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *PartRow) Reset() {
+	*x = PartRow{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartRow) ProtoMessage() {}
+
+func (x *PartRow) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartRow.ProtoReflect.Descriptor instead.
+func (*PartRow) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *PartRow) GetUpload() string {
+	if x != nil {
+		return x.Upload
+	}
+	return ""
+}
+
+func (x *PartRow) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *PartRow) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *PartRow) GetCreatedAt() int64 {
+	if x != nil {
+		return x.CreatedAt
+	}
+	return 0
+}
+
+func (x *PartRow) GetCreateRevision() uint64 {
+	if x != nil {
+		return x.CreateRevision
+	}
+	return 0
+}
+
+func (x *PartRow) GetModifyRevision() uint64 {
+	if x != nil {
+		return x.ModifyRevision
+	}
+	return 0
+}
+
 // Distrust revokes the earlier certificates of users, because the cluster may
 // have missed the denial of any of them.
 type Distrust struct {
@@ -2836,7 +2941,8 @@ type Distrust struct {
 	Cutoff int64 `protobuf:"varint,1,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
 	// The operator who has repaired the cluster, or empty.
 	Operator string `protobuf:"bytes,2,opt,name=operator,proto3" json:"operator,omitempty"`
-	// Replaces cutoff for that operator.
+	// Replaces cutoff for that operator. With limits_operators, it is the
+	// generation from which spares_offline covers operators.
 	OperatorCutoff int64 `protobuf:"varint,3,opt,name=operator_cutoff,json=operatorCutoff,proto3" json:"operator_cutoff,omitempty"`
 	// Set while the cluster has not been restored or recovered. It may have the
 	// CA of an earlier one, and spares all operators, so that one can restore it.
@@ -2844,13 +2950,16 @@ type Distrust struct {
 	// Spares the certificates that were issued offline, because nothing shows
 	// that there was an earlier cluster.
 	SparesOffline bool `protobuf:"varint,5,opt,name=spares_offline,json=sparesOffline,proto3" json:"spares_offline,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Set with founding. The operators whom only that field spares may restore
+	// the cluster, and do nothing else.
+	LimitsOperators bool `protobuf:"varint,6,opt,name=limits_operators,json=limitsOperators,proto3" json:"limits_operators,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Distrust) Reset() {
 	*x = Distrust{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2862,7 +2971,7 @@ func (x *Distrust) String() string {
 func (*Distrust) ProtoMessage() {}
 
 func (x *Distrust) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2875,7 +2984,7 @@ func (x *Distrust) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Distrust.ProtoReflect.Descriptor instead.
 func (*Distrust) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Distrust) GetCutoff() int64 {
@@ -2913,6 +3022,13 @@ func (x *Distrust) GetSparesOffline() bool {
 	return false
 }
 
+func (x *Distrust) GetLimitsOperators() bool {
+	if x != nil {
+		return x.LimitsOperators
+	}
+	return false
+}
+
 // Limits bounds the size of the state. A zero field selects the default.
 type Limits struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
@@ -2933,7 +3049,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2945,7 +3061,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2958,7 +3074,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Limits) GetSessionsPerIdentity() uint32 {
@@ -3058,7 +3174,7 @@ type KeyRow struct {
 
 func (x *KeyRow) Reset() {
 	*x = KeyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3186,7 @@ func (x *KeyRow) String() string {
 func (*KeyRow) ProtoMessage() {}
 
 func (x *KeyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3199,7 @@ func (x *KeyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRow.ProtoReflect.Descriptor instead.
 func (*KeyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KeyRow) GetId() string {
@@ -3196,7 +3312,7 @@ type PolicyRow struct {
 
 func (x *PolicyRow) Reset() {
 	*x = PolicyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3324,7 @@ func (x *PolicyRow) String() string {
 func (*PolicyRow) ProtoMessage() {}
 
 func (x *PolicyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3337,7 @@ func (x *PolicyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyRow.ProtoReflect.Descriptor instead.
 func (*PolicyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PolicyRow) GetName() string {
@@ -3370,7 +3486,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3382,7 +3498,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3395,7 +3511,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -3470,7 +3586,7 @@ type Reign struct {
 
 func (x *Reign) Reset() {
 	*x = Reign{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3482,7 +3598,7 @@ func (x *Reign) String() string {
 func (*Reign) ProtoMessage() {}
 
 func (x *Reign) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3495,7 +3611,7 @@ func (x *Reign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reign.ProtoReflect.Descriptor instead.
 func (*Reign) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Reign) GetTerm() uint64 {
@@ -3539,7 +3655,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3667,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3680,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SnapshotRecord) GetTable() uint32 {
@@ -3602,7 +3718,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3614,7 +3730,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3627,7 +3743,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -3667,7 +3783,7 @@ type SnapshotFrame struct {
 
 func (x *SnapshotFrame) Reset() {
 	*x = SnapshotFrame{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3795,7 @@ func (x *SnapshotFrame) String() string {
 func (*SnapshotFrame) ProtoMessage() {}
 
 func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3808,7 @@ func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFrame.ProtoReflect.Descriptor instead.
 func (*SnapshotFrame) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{30}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SnapshotFrame) GetFrame() isSnapshotFrame_Frame {
@@ -3768,7 +3884,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +3896,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +3909,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{31}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NodeDrain) GetId() uint64 {
@@ -3841,7 +3957,7 @@ type RemovalRow struct {
 
 func (x *RemovalRow) Reset() {
 	*x = RemovalRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3853,7 +3969,7 @@ func (x *RemovalRow) String() string {
 func (*RemovalRow) ProtoMessage() {}
 
 func (x *RemovalRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3866,7 +3982,7 @@ func (x *RemovalRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovalRow.ProtoReflect.Descriptor instead.
 func (*RemovalRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{32}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RemovalRow) GetInterceptId() string {
@@ -4172,7 +4288,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\fDedupeResult\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x16\n" +
-	"\x06result\x18\x03 \x01(\fR\x06result\"\xb0\x02\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\"\xf1\x02\n" +
 	"\aMetaRow\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -4184,13 +4300,24 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\vsteady_time\x18\a \x01(\x03R\n" +
 	"steadyTime\x12!\n" +
 	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\x127\n" +
-	"\bdistrust\x18\r \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\"\xaa\x01\n" +
+	"\bdistrust\x18\r \x01(\v2\x1b.trivet.command.v1.DistrustR\bdistrust\x12\x16\n" +
+	"\x06origin\x18\x0e \x01(\tR\x06origin\x12'\n" +
+	"\x0frestored_upload\x18\x0f \x01(\tR\x0erestoredUpload\"\xbe\x01\n" +
+	"\aPartRow\x12\x16\n" +
+	"\x06upload\x18\x01 \x01(\tR\x06upload\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12\x1d\n" +
+	"\n" +
+	"created_at\x18\x04 \x01(\x03R\tcreatedAt\x12'\n" +
+	"\x0fcreate_revision\x18\x05 \x01(\x04R\x0ecreateRevision\x12'\n" +
+	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\xd5\x01\n" +
 	"\bDistrust\x12\x16\n" +
 	"\x06cutoff\x18\x01 \x01(\x03R\x06cutoff\x12\x1a\n" +
 	"\boperator\x18\x02 \x01(\tR\boperator\x12'\n" +
 	"\x0foperator_cutoff\x18\x03 \x01(\x03R\x0eoperatorCutoff\x12\x1a\n" +
 	"\bfounding\x18\x04 \x01(\bR\bfounding\x12%\n" +
-	"\x0espares_offline\x18\x05 \x01(\bR\rsparesOffline\"\x92\x03\n" +
+	"\x0espares_offline\x18\x05 \x01(\bR\rsparesOffline\x12)\n" +
+	"\x10limits_operators\x18\x06 \x01(\bR\x0flimitsOperators\"\x92\x03\n" +
 	"\x06Limits\x122\n" +
 	"\x15sessions_per_identity\x18\x01 \x01(\rR\x13sessionsPerIdentity\x126\n" +
 	"\x17intercepts_per_identity\x18\x02 \x01(\rR\x15interceptsPerIdentity\x128\n" +
@@ -4336,7 +4463,7 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                  // 0: trivet.command.v1.Code
 	(SessionKind)(0),           // 1: trivet.command.v1.SessionKind
@@ -4366,49 +4493,50 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(*DedupeRow)(nil),          // 25: trivet.command.v1.DedupeRow
 	(*DedupeResult)(nil),       // 26: trivet.command.v1.DedupeResult
 	(*MetaRow)(nil),            // 27: trivet.command.v1.MetaRow
-	(*Distrust)(nil),           // 28: trivet.command.v1.Distrust
-	(*Limits)(nil),             // 29: trivet.command.v1.Limits
-	(*KeyRow)(nil),             // 30: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),          // 31: trivet.command.v1.PolicyRow
-	(*SnapshotHeader)(nil),     // 32: trivet.command.v1.SnapshotHeader
-	(*Reign)(nil),              // 33: trivet.command.v1.Reign
-	(*SnapshotRecord)(nil),     // 34: trivet.command.v1.SnapshotRecord
-	(*SnapshotTrailer)(nil),    // 35: trivet.command.v1.SnapshotTrailer
-	(*SnapshotFrame)(nil),      // 36: trivet.command.v1.SnapshotFrame
-	(*NodeDrain)(nil),          // 37: trivet.command.v1.NodeDrain
-	(*RemovalRow)(nil),         // 38: trivet.command.v1.RemovalRow
-	nil,                        // 39: trivet.command.v1.InterceptRow.EnvironmentEntry
-	nil,                        // 40: trivet.command.v1.InterceptRow.MountsEntry
-	nil,                        // 41: trivet.command.v1.InterceptRow.HeadersEntry
-	nil,                        // 42: trivet.command.v1.InterceptRow.MetadataEntry
-	nil,                        // 43: trivet.command.v1.NodeRow.MissingFeaturesEntry
-	nil,                        // 44: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                        // 45: trivet.command.v1.NodeRow.SandboxedPodsEntry
-	(*ClientInfo)(nil),         // 46: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),          // 47: trivet.command.v1.AgentInfo
-	(*InterceptSpec)(nil),      // 48: trivet.command.v1.InterceptSpec
-	(Disposition)(0),           // 49: trivet.command.v1.Disposition
-	(*PodReport)(nil),          // 50: trivet.command.v1.PodReport
+	(*PartRow)(nil),            // 28: trivet.command.v1.PartRow
+	(*Distrust)(nil),           // 29: trivet.command.v1.Distrust
+	(*Limits)(nil),             // 30: trivet.command.v1.Limits
+	(*KeyRow)(nil),             // 31: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),          // 32: trivet.command.v1.PolicyRow
+	(*SnapshotHeader)(nil),     // 33: trivet.command.v1.SnapshotHeader
+	(*Reign)(nil),              // 34: trivet.command.v1.Reign
+	(*SnapshotRecord)(nil),     // 35: trivet.command.v1.SnapshotRecord
+	(*SnapshotTrailer)(nil),    // 36: trivet.command.v1.SnapshotTrailer
+	(*SnapshotFrame)(nil),      // 37: trivet.command.v1.SnapshotFrame
+	(*NodeDrain)(nil),          // 38: trivet.command.v1.NodeDrain
+	(*RemovalRow)(nil),         // 39: trivet.command.v1.RemovalRow
+	nil,                        // 40: trivet.command.v1.InterceptRow.EnvironmentEntry
+	nil,                        // 41: trivet.command.v1.InterceptRow.MountsEntry
+	nil,                        // 42: trivet.command.v1.InterceptRow.HeadersEntry
+	nil,                        // 43: trivet.command.v1.InterceptRow.MetadataEntry
+	nil,                        // 44: trivet.command.v1.NodeRow.MissingFeaturesEntry
+	nil,                        // 45: trivet.command.v1.NodeRow.LabelsEntry
+	nil,                        // 46: trivet.command.v1.NodeRow.SandboxedPodsEntry
+	(*ClientInfo)(nil),         // 47: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),          // 48: trivet.command.v1.AgentInfo
+	(*InterceptSpec)(nil),      // 49: trivet.command.v1.InterceptSpec
+	(Disposition)(0),           // 50: trivet.command.v1.Disposition
+	(*PodReport)(nil),          // 51: trivet.command.v1.PodReport
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	46, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
-	47, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
+	47, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
+	48, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	48, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
-	49, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
+	49, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
+	50, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
-	39, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
-	40, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
-	41, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
-	42, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	50, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
-	43, // 12: trivet.command.v1.NodeRow.missing_features:type_name -> trivet.command.v1.NodeRow.MissingFeaturesEntry
-	44, // 13: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
-	37, // 14: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
+	40, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
+	41, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
+	42, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
+	43, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
+	51, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
+	44, // 12: trivet.command.v1.NodeRow.missing_features:type_name -> trivet.command.v1.NodeRow.MissingFeaturesEntry
+	45, // 13: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
+	38, // 14: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
 	11, // 15: trivet.command.v1.NodeRow.upstream_agent:type_name -> trivet.command.v1.UpstreamAgent
 	10, // 16: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
-	45, // 17: trivet.command.v1.NodeRow.sandboxed_pods:type_name -> trivet.command.v1.NodeRow.SandboxedPodsEntry
+	46, // 17: trivet.command.v1.NodeRow.sandboxed_pods:type_name -> trivet.command.v1.NodeRow.SandboxedPodsEntry
 	10, // 18: trivet.command.v1.RemovedNodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
 	13, // 19: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
 	12, // 20: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
@@ -4422,13 +4550,13 @@ var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	17, // 28: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
 	22, // 29: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
 	26, // 30: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	29, // 31: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	28, // 32: trivet.command.v1.MetaRow.distrust:type_name -> trivet.command.v1.Distrust
+	30, // 31: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	29, // 32: trivet.command.v1.MetaRow.distrust:type_name -> trivet.command.v1.Distrust
 	27, // 33: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	33, // 34: trivet.command.v1.SnapshotHeader.history:type_name -> trivet.command.v1.Reign
-	32, // 35: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	34, // 36: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	35, // 37: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	34, // 34: trivet.command.v1.SnapshotHeader.history:type_name -> trivet.command.v1.Reign
+	33, // 35: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	35, // 36: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	36, // 37: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
 	38, // [38:38] is the sub-list for method output_type
 	38, // [38:38] is the sub-list for method input_type
 	38, // [38:38] is the sub-list for extension type_name
@@ -4442,7 +4570,7 @@ func file_trivet_command_v1_rows_proto_init() {
 		return
 	}
 	file_trivet_command_v1_sessions_proto_init()
-	file_trivet_command_v1_rows_proto_msgTypes[30].OneofWrappers = []any{
+	file_trivet_command_v1_rows_proto_msgTypes[31].OneofWrappers = []any{
 		(*SnapshotFrame_Header)(nil),
 		(*SnapshotFrame_Record)(nil),
 		(*SnapshotFrame_Trailer)(nil),
@@ -4453,7 +4581,7 @@ func file_trivet_command_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -155,7 +155,10 @@ type StatusResponse struct {
 	Elections []*Election `protobuf:"bytes,15,rep,name=elections,proto3" json:"elections,omitempty"`
 	// Set if the responding server has restarted and needs a leader to restore its state. The
 	// numbers of objects are then not known, and unset.
-	StateUnknown  bool `protobuf:"varint,16,opt,name=state_unknown,json=stateUnknown,proto3" json:"state_unknown,omitempty"`
+	StateUnknown bool `protobuf:"varint,16,opt,name=state_unknown,json=stateUnknown,proto3" json:"state_unknown,omitempty"`
+	// Identifies the cluster of the responding server. Servers with different
+	// origins are separate clusters. Empty until the cluster is initialized.
+	Origin        string `protobuf:"bytes,17,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -300,6 +303,13 @@ func (x *StatusResponse) GetStateUnknown() bool {
 		return x.StateUnknown
 	}
 	return false
+}
+
+func (x *StatusResponse) GetOrigin() string {
+	if x != nil {
+		return x.Origin
+	}
+	return ""
 }
 
 // Election is the start of a term that had a leader.
@@ -3138,7 +3148,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x04Page\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\rR\x04size\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\tR\x05token\"\x0f\n" +
-	"\rStatusRequest\"\x81\x04\n" +
+	"\rStatusRequest\"\x99\x04\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -3159,7 +3169,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x05ready\x18\r \x01(\bR\x05ready\x12#\n" +
 	"\rrestore_epoch\x18\x0e \x01(\x04R\frestoreEpoch\x12:\n" +
 	"\telections\x18\x0f \x03(\v2\x1c.trivet.operator.v1.ElectionR\telections\x12#\n" +
-	"\rstate_unknown\x18\x10 \x01(\bR\fstateUnknown\"f\n" +
+	"\rstate_unknown\x18\x10 \x01(\bR\fstateUnknown\x12\x16\n" +
+	"\x06origin\x18\x11 \x01(\tR\x06origin\"f\n" +
 	"\bElection\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12.\n" +

@@ -65,7 +65,10 @@ type ServerInfo struct {
 	// Whether the server keeps acknowledged writes that the leader has lost.
 	Forked bool `protobuf:"varint,17,opt,name=forked,proto3" json:"forked,omitempty"`
 	// The denials that the server knows, if it has forked.
-	Denials       []*v1.IdentityRow `protobuf:"bytes,18,rep,name=denials,proto3" json:"denials,omitempty"`
+	Denials []*v1.IdentityRow `protobuf:"bytes,18,rep,name=denials,proto3" json:"denials,omitempty"`
+	// Identifies the cluster whose state the server has. Empty if it has applied
+	// nothing, or does not say.
+	Origin        string `protobuf:"bytes,19,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -224,6 +227,13 @@ func (x *ServerInfo) GetDenials() []*v1.IdentityRow {
 		return x.Denials
 	}
 	return nil
+}
+
+func (x *ServerInfo) GetOrigin() string {
+	if x != nil {
+		return x.Origin
+	}
+	return ""
 }
 
 // HelloRequest is the request of Hello.
@@ -2255,134 +2265,6 @@ func (x *StateChunk) GetData() []byte {
 	return nil
 }
 
-// RestoreChunk is part of a snapshot archive.
-type RestoreChunk struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// SPIFFE ID of the requesting operator. Set in the first chunk.
-	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	// The next bytes of the archive.
-	Data []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	// See trivet.operator.v1.SnapshotChunk.
-	NewKeys bool `protobuf:"varint,3,opt,name=new_keys,json=newKeys,proto3" json:"new_keys,omitempty"`
-	// See trivet.command.v1.Distrust.
-	OperatorCutoff int64 `protobuf:"varint,4,opt,name=operator_cutoff,json=operatorCutoff,proto3" json:"operator_cutoff,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *RestoreChunk) Reset() {
-	*x = RestoreChunk{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreChunk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreChunk) ProtoMessage() {}
-
-func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreChunk.ProtoReflect.Descriptor instead.
-func (*RestoreChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{36}
-}
-
-func (x *RestoreChunk) GetIdentity() string {
-	if x != nil {
-		return x.Identity
-	}
-	return ""
-}
-
-func (x *RestoreChunk) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-func (x *RestoreChunk) GetNewKeys() bool {
-	if x != nil {
-		return x.NewKeys
-	}
-	return false
-}
-
-func (x *RestoreChunk) GetOperatorCutoff() int64 {
-	if x != nil {
-		return x.OperatorCutoff
-	}
-	return 0
-}
-
-// RestoreResponse is the response of Restore.
-type RestoreResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Revision after the restore.
-	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Number of restores, including this one.
-	RestoreEpoch  uint64 `protobuf:"varint,2,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreResponse) Reset() {
-	*x = RestoreResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreResponse) ProtoMessage() {}
-
-func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
-func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{37}
-}
-
-func (x *RestoreResponse) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *RestoreResponse) GetRestoreEpoch() uint64 {
-	if x != nil {
-		return x.RestoreEpoch
-	}
-	return 0
-}
-
 // HealthRequest is the request of Health.
 type HealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2394,7 +2276,7 @@ type HealthRequest struct {
 
 func (x *HealthRequest) Reset() {
 	*x = HealthRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2288,7 @@ func (x *HealthRequest) String() string {
 func (*HealthRequest) ProtoMessage() {}
 
 func (x *HealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2301,7 @@ func (x *HealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthRequest.ProtoReflect.Descriptor instead.
 func (*HealthRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{38}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HealthRequest) GetTraffic() bool {
@@ -2454,7 +2336,7 @@ type HealthResponse struct {
 
 func (x *HealthResponse) Reset() {
 	*x = HealthResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2466,7 +2348,7 @@ func (x *HealthResponse) String() string {
 func (*HealthResponse) ProtoMessage() {}
 
 func (x *HealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2479,7 +2361,7 @@ func (x *HealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthResponse.ProtoReflect.Descriptor instead.
 func (*HealthResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{39}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HealthResponse) GetServer() *ServerInfo {
@@ -2557,7 +2439,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2451,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2464,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{40}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NodeHealth) GetNode() string {
@@ -2635,7 +2517,7 @@ type NodeCopy struct {
 
 func (x *NodeCopy) Reset() {
 	*x = NodeCopy{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2647,7 +2529,7 @@ func (x *NodeCopy) String() string {
 func (*NodeCopy) ProtoMessage() {}
 
 func (x *NodeCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2660,7 +2542,7 @@ func (x *NodeCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeCopy.ProtoReflect.Descriptor instead.
 func (*NodeCopy) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{41}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeCopy) GetNode() string {
@@ -2695,7 +2577,7 @@ type StageSealKeyRequest struct {
 
 func (x *StageSealKeyRequest) Reset() {
 	*x = StageSealKeyRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2589,7 @@ func (x *StageSealKeyRequest) String() string {
 func (*StageSealKeyRequest) ProtoMessage() {}
 
 func (x *StageSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2602,7 @@ func (x *StageSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*StageSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{42}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *StageSealKeyRequest) GetSecret() []byte {
@@ -2739,7 +2621,7 @@ type StageSealKeyResponse struct {
 
 func (x *StageSealKeyResponse) Reset() {
 	*x = StageSealKeyResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[43]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2751,7 +2633,7 @@ func (x *StageSealKeyResponse) String() string {
 func (*StageSealKeyResponse) ProtoMessage() {}
 
 func (x *StageSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[43]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2764,14 +2646,14 @@ func (x *StageSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*StageSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{43}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{41}
 }
 
 var File_trivet_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a\x19trivet/node/v1/node.proto\x1a!trivet/operator/v1/diagnose.proto\x1a!trivet/operator/v1/operator.proto\"\x86\x04\n" +
+	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a\x19trivet/node/v1/node.proto\x1a!trivet/operator/v1/diagnose.proto\x1a!trivet/operator/v1/operator.proto\"\x9e\x04\n" +
 	"\n" +
 	"ServerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -2793,7 +2675,8 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\vunreachable\x18\x0e \x03(\tR\vunreachable\x12\x18\n" +
 	"\amachine\x18\x0f \x01(\tR\amachine\x12\x16\n" +
 	"\x06forked\x18\x11 \x01(\bR\x06forked\x128\n" +
-	"\adenials\x18\x12 \x03(\v2\x1e.trivet.command.v1.IdentityRowR\adenials\"B\n" +
+	"\adenials\x18\x12 \x03(\v2\x1e.trivet.command.v1.IdentityRowR\adenials\x12\x16\n" +
+	"\x06origin\x18\x13 \x01(\tR\x06origin\"B\n" +
 	"\fHelloRequest\x122\n" +
 	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\xc2\x02\n" +
 	"\rHelloResponse\x122\n" +
@@ -2922,15 +2805,7 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\fmin_revision\x18\x01 \x01(\x04R\vminRevision\" \n" +
 	"\n" +
 	"StateChunk\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"\x82\x01\n" +
-	"\fRestoreChunk\x12\x1a\n" +
-	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\x12\x19\n" +
-	"\bnew_keys\x18\x03 \x01(\bR\anewKeys\x12'\n" +
-	"\x0foperator_cutoff\x18\x04 \x01(\x03R\x0eoperatorCutoff\"R\n" +
-	"\x0fRestoreResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\x12#\n" +
-	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpoch\")\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\")\n" +
 	"\rHealthRequest\x12\x18\n" +
 	"\atraffic\x18\x01 \x01(\bR\atraffic\"\xcc\x02\n" +
 	"\x0eHealthResponse\x122\n" +
@@ -2971,7 +2846,7 @@ func file_trivet_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_trivet_peer_v1_peer_proto_rawDescData
 }
 
-var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*ServerInfo)(nil),              // 0: trivet.peer.v1.ServerInfo
 	(*HelloRequest)(nil),            // 1: trivet.peer.v1.HelloRequest
@@ -3009,51 +2884,49 @@ var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*DigestAt)(nil),                // 33: trivet.peer.v1.DigestAt
 	(*FetchStateRequest)(nil),       // 34: trivet.peer.v1.FetchStateRequest
 	(*StateChunk)(nil),              // 35: trivet.peer.v1.StateChunk
-	(*RestoreChunk)(nil),            // 36: trivet.peer.v1.RestoreChunk
-	(*RestoreResponse)(nil),         // 37: trivet.peer.v1.RestoreResponse
-	(*HealthRequest)(nil),           // 38: trivet.peer.v1.HealthRequest
-	(*HealthResponse)(nil),          // 39: trivet.peer.v1.HealthResponse
-	(*NodeHealth)(nil),              // 40: trivet.peer.v1.NodeHealth
-	(*NodeCopy)(nil),                // 41: trivet.peer.v1.NodeCopy
-	(*StageSealKeyRequest)(nil),     // 42: trivet.peer.v1.StageSealKeyRequest
-	(*StageSealKeyResponse)(nil),    // 43: trivet.peer.v1.StageSealKeyResponse
-	(*v1.IdentityRow)(nil),          // 44: trivet.command.v1.IdentityRow
-	(*v11.LogIndexes)(nil),          // 45: trivet.operator.v1.LogIndexes
-	(*v1.Reign)(nil),                // 46: trivet.command.v1.Reign
-	(*v1.Command)(nil),              // 47: trivet.command.v1.Command
-	(*v1.Result)(nil),               // 48: trivet.command.v1.Result
-	(*manager.DialRequest)(nil),     // 49: telepresence.manager.DialRequest
-	(*manager.DNSRequest)(nil),      // 50: telepresence.manager.DNSRequest
-	(*manager.DNSResponse)(nil),     // 51: telepresence.manager.DNSResponse
-	(*v11.Finding)(nil),             // 52: trivet.operator.v1.Finding
-	(*v12.ReportHealthRequest)(nil), // 53: trivet.node.v1.ReportHealthRequest
+	(*HealthRequest)(nil),           // 36: trivet.peer.v1.HealthRequest
+	(*HealthResponse)(nil),          // 37: trivet.peer.v1.HealthResponse
+	(*NodeHealth)(nil),              // 38: trivet.peer.v1.NodeHealth
+	(*NodeCopy)(nil),                // 39: trivet.peer.v1.NodeCopy
+	(*StageSealKeyRequest)(nil),     // 40: trivet.peer.v1.StageSealKeyRequest
+	(*StageSealKeyResponse)(nil),    // 41: trivet.peer.v1.StageSealKeyResponse
+	(*v1.IdentityRow)(nil),          // 42: trivet.command.v1.IdentityRow
+	(*v11.LogIndexes)(nil),          // 43: trivet.operator.v1.LogIndexes
+	(*v1.Reign)(nil),                // 44: trivet.command.v1.Reign
+	(*v1.Command)(nil),              // 45: trivet.command.v1.Command
+	(*v1.Result)(nil),               // 46: trivet.command.v1.Result
+	(*manager.DialRequest)(nil),     // 47: telepresence.manager.DialRequest
+	(*manager.DNSRequest)(nil),      // 48: telepresence.manager.DNSRequest
+	(*manager.DNSResponse)(nil),     // 49: telepresence.manager.DNSResponse
+	(*v11.Finding)(nil),             // 50: trivet.operator.v1.Finding
+	(*v12.ReportHealthRequest)(nil), // 51: trivet.node.v1.ReportHealthRequest
 }
 var file_trivet_peer_v1_peer_proto_depIdxs = []int32{
-	44, // 0: trivet.peer.v1.ServerInfo.denials:type_name -> trivet.command.v1.IdentityRow
+	42, // 0: trivet.peer.v1.ServerInfo.denials:type_name -> trivet.command.v1.IdentityRow
 	0,  // 1: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 2: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 3: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	45, // 4: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
-	46, // 5: trivet.peer.v1.HelloResponse.history:type_name -> trivet.command.v1.Reign
-	47, // 6: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
-	48, // 7: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
+	43, // 4: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
+	44, // 5: trivet.peer.v1.HelloResponse.history:type_name -> trivet.command.v1.Reign
+	45, // 6: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
+	46, // 7: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
 	7,  // 8: trivet.peer.v1.ProposeResponse.committed:type_name -> trivet.peer.v1.LogPosition
 	7,  // 9: trivet.peer.v1.ReadRevisionResponse.committed:type_name -> trivet.peer.v1.LogPosition
 	11, // 10: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
 	15, // 11: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
 	7,  // 12: trivet.peer.v1.AttachmentUpdate.committed:type_name -> trivet.peer.v1.LogPosition
-	49, // 13: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
-	50, // 14: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
-	51, // 15: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	47, // 13: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
+	48, // 14: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
+	49, // 15: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
 	24, // 16: trivet.peer.v1.ConfirmTermResponse.facts:type_name -> trivet.peer.v1.Facts
 	0,  // 17: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 18: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
 	33, // 19: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
 	0,  // 20: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
-	52, // 21: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
-	40, // 22: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
-	41, // 23: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
-	53, // 24: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
+	50, // 21: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
+	38, // 22: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
+	39, // 23: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
+	51, // 24: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
 	25, // [25:25] is the sub-list for method output_type
 	25, // [25:25] is the sub-list for method input_type
 	25, // [25:25] is the sub-list for extension type_name
@@ -3072,7 +2945,7 @@ func file_trivet_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_peer_v1_peer_proto_rawDesc), len(file_trivet_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
@@ -81,5 +82,21 @@ func TestPointToPods(t *testing.T) {
 	pointToPods(findings, "tools")
 	if !strings.Contains(findings[0].Hint, "kubectl -n tools get pods") || findings[1].Hint != "list the peers" {
 		t.Errorf("got %v, want a new hint only for the server that is down", findings)
+	}
+}
+
+func TestSeparateClustersAreNamed(t *testing.T) {
+	server := func(name, origin string) cli.Server {
+		return cli.Server{Name: name, Address: name + ":7400", Status: &operatorv1.StatusResponse{Origin: origin}}
+	}
+	advice := Finding{Check: "tolerance", Level: "warning", Hint: "add servers"}
+	one := []cli.Server{server("a", "A"), server("b", "A"), server("new", ""), {Address: "down:7400"}}
+	if got := reportSplit([]Finding{advice}, one); len(got) != 1 || got[0] != advice {
+		t.Errorf("one cluster: %v", got)
+	}
+	got := reportSplit([]Finding{advice}, append(one, server("c", "C"), server("d", "D")))
+	const want = "the servers form 3 separate clusters: a at a:7400 and b at b:7400; c at c:7400; d at d:7400"
+	if len(got) != 1 || got[0].Message != want || CheckFindings(got) == nil {
+		t.Errorf("three clusters: %v, want only a failure with %q", got, want)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -79,11 +80,28 @@ func Diagnose(ctx context.Context, c client.Context, servers *cli.Servers) []Fin
 	ctx, cancel := context.WithTimeout(ctx, 2*servers.ProbeTimeout())
 	defer cancel()
 	findings = append(findings, fetchFindings(ctx, best)...)
+	findings = reportSplit(findings, servers.List)
 	if k := c.Kubernetes; k != nil {
 		pointToPods(findings, k.ManagerNamespace)
 	}
 	sortFindings(findings)
 	return findings
+}
+
+// reportSplit adds a finding if the servers are separate clusters, which need not know of each other.
+func reportSplit(findings []Finding, servers []cli.Server) []Finding {
+	var clusters health.Clusters
+	for _, s := range servers {
+		clusters.Add(s.Status.GetOrigin(), s.Name, s.Address)
+	}
+	if !clusters.AreSeparate() {
+		return findings
+	}
+	// The advice to add servers would be about the other clusters' servers.
+	findings = slices.DeleteFunc(findings, func(f Finding) bool { return f.Check == health.Split || f.Check == "tolerance" })
+	return append(findings, Finding{
+		Kind: "cluster", Target: "cluster", Check: health.Split, Level: "critical", Message: clusters.String(), Hint: health.RepairSplit,
+	})
 }
 
 // pointToPods replaces the hints for servers that are down. Kubernetes restarts them, so the

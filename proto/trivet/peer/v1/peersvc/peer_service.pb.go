@@ -27,7 +27,7 @@ var File_trivet_peer_v1_peersvc_peer_service_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peersvc_peer_service_proto_rawDesc = "" +
 	"\n" +
-	")trivet/peer/v1/peersvc/peer_service.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/operator/v1/actors.proto\x1a\x1etrivet/operator/v1/pprof.proto\x1a\x19trivet/peer/v1/peer.proto2\xb4\r\n" +
+	")trivet/peer/v1/peersvc/peer_service.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/operator/v1/actors.proto\x1a\x1etrivet/operator/v1/pprof.proto\x1a\x19trivet/peer/v1/peer.proto2\xe8\f\n" +
 	"\x04Peer\x12D\n" +
 	"\x05Hello\x12\x1c.trivet.peer.v1.HelloRequest\x1a\x1d.trivet.peer.v1.HelloResponse\x12J\n" +
 	"\aPropose\x12\x1e.trivet.peer.v1.ProposeRequest\x1a\x1f.trivet.peer.v1.ProposeResponse\x12Y\n" +
@@ -48,8 +48,7 @@ const file_trivet_peer_v1_peersvc_peer_service_proto_rawDesc = "" +
 	"\x06Health\x12\x1d.trivet.peer.v1.HealthRequest\x1a\x1e.trivet.peer.v1.HealthResponse\x12V\n" +
 	"\vListBundles\x12\".trivet.peer.v1.ListBundlesRequest\x1a#.trivet.peer.v1.ListBundlesResponse\x12M\n" +
 	"\n" +
-	"FetchState\x12!.trivet.peer.v1.FetchStateRequest\x1a\x1a.trivet.peer.v1.StateChunk0\x01\x12J\n" +
-	"\aRestore\x12\x1c.trivet.peer.v1.RestoreChunk\x1a\x1f.trivet.peer.v1.RestoreResponse(\x01\x12Y\n" +
+	"FetchState\x12!.trivet.peer.v1.FetchStateRequest\x1a\x1a.trivet.peer.v1.StateChunk0\x01\x12Y\n" +
 	"\fStageSealKey\x12#.trivet.peer.v1.StageSealKeyRequest\x1a$.trivet.peer.v1.StageSealKeyResponse\x12U\n" +
 	"\x05Relay\x12#.telepresence.manager.TunnelMessage\x1a#.telepresence.manager.TunnelMessage(\x010\x01B-Z+trivet/proto/trivet/peer/v1/peersvc;peersvcb\x06proto3"
 
@@ -72,29 +71,27 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_goTypes = []any{
 	(*v1.HealthRequest)(nil),           // 15: trivet.peer.v1.HealthRequest
 	(*v1.ListBundlesRequest)(nil),      // 16: trivet.peer.v1.ListBundlesRequest
 	(*v1.FetchStateRequest)(nil),       // 17: trivet.peer.v1.FetchStateRequest
-	(*v1.RestoreChunk)(nil),            // 18: trivet.peer.v1.RestoreChunk
-	(*v1.StageSealKeyRequest)(nil),     // 19: trivet.peer.v1.StageSealKeyRequest
-	(*manager.TunnelMessage)(nil),      // 20: telepresence.manager.TunnelMessage
-	(*v1.HelloResponse)(nil),           // 21: trivet.peer.v1.HelloResponse
-	(*v1.ProposeResponse)(nil),         // 22: trivet.peer.v1.ProposeResponse
-	(*v1.ReadRevisionResponse)(nil),    // 23: trivet.peer.v1.ReadRevisionResponse
-	(*v1.TouchResponse)(nil),           // 24: trivet.peer.v1.TouchResponse
-	(*v1.AttachmentUpdate)(nil),        // 25: trivet.peer.v1.AttachmentUpdate
-	(*v1.DialOfferResponse)(nil),       // 26: trivet.peer.v1.DialOfferResponse
-	(*v1.QueryAgentResponse)(nil),      // 27: trivet.peer.v1.QueryAgentResponse
-	(*v1.TransferResponse)(nil),        // 28: trivet.peer.v1.TransferResponse
-	(*v1.ConfirmTermResponse)(nil),     // 29: trivet.peer.v1.ConfirmTermResponse
-	(*v1.EvidenceResponse)(nil),        // 30: trivet.peer.v1.EvidenceResponse
-	(*v1.JoinResponse)(nil),            // 31: trivet.peer.v1.JoinResponse
-	(*v1.RemoveResponse)(nil),          // 32: trivet.peer.v1.RemoveResponse
-	(*v11.GetActorsResponse)(nil),      // 33: trivet.operator.v1.GetActorsResponse
-	(*v11.ProfileProcessResponse)(nil), // 34: trivet.operator.v1.ProfileProcessResponse
-	(*v1.DigestsResponse)(nil),         // 35: trivet.peer.v1.DigestsResponse
-	(*v1.HealthResponse)(nil),          // 36: trivet.peer.v1.HealthResponse
-	(*v1.ListBundlesResponse)(nil),     // 37: trivet.peer.v1.ListBundlesResponse
-	(*v1.StateChunk)(nil),              // 38: trivet.peer.v1.StateChunk
-	(*v1.RestoreResponse)(nil),         // 39: trivet.peer.v1.RestoreResponse
-	(*v1.StageSealKeyResponse)(nil),    // 40: trivet.peer.v1.StageSealKeyResponse
+	(*v1.StageSealKeyRequest)(nil),     // 18: trivet.peer.v1.StageSealKeyRequest
+	(*manager.TunnelMessage)(nil),      // 19: telepresence.manager.TunnelMessage
+	(*v1.HelloResponse)(nil),           // 20: trivet.peer.v1.HelloResponse
+	(*v1.ProposeResponse)(nil),         // 21: trivet.peer.v1.ProposeResponse
+	(*v1.ReadRevisionResponse)(nil),    // 22: trivet.peer.v1.ReadRevisionResponse
+	(*v1.TouchResponse)(nil),           // 23: trivet.peer.v1.TouchResponse
+	(*v1.AttachmentUpdate)(nil),        // 24: trivet.peer.v1.AttachmentUpdate
+	(*v1.DialOfferResponse)(nil),       // 25: trivet.peer.v1.DialOfferResponse
+	(*v1.QueryAgentResponse)(nil),      // 26: trivet.peer.v1.QueryAgentResponse
+	(*v1.TransferResponse)(nil),        // 27: trivet.peer.v1.TransferResponse
+	(*v1.ConfirmTermResponse)(nil),     // 28: trivet.peer.v1.ConfirmTermResponse
+	(*v1.EvidenceResponse)(nil),        // 29: trivet.peer.v1.EvidenceResponse
+	(*v1.JoinResponse)(nil),            // 30: trivet.peer.v1.JoinResponse
+	(*v1.RemoveResponse)(nil),          // 31: trivet.peer.v1.RemoveResponse
+	(*v11.GetActorsResponse)(nil),      // 32: trivet.operator.v1.GetActorsResponse
+	(*v11.ProfileProcessResponse)(nil), // 33: trivet.operator.v1.ProfileProcessResponse
+	(*v1.DigestsResponse)(nil),         // 34: trivet.peer.v1.DigestsResponse
+	(*v1.HealthResponse)(nil),          // 35: trivet.peer.v1.HealthResponse
+	(*v1.ListBundlesResponse)(nil),     // 36: trivet.peer.v1.ListBundlesResponse
+	(*v1.StateChunk)(nil),              // 37: trivet.peer.v1.StateChunk
+	(*v1.StageSealKeyResponse)(nil),    // 38: trivet.peer.v1.StageSealKeyResponse
 }
 var file_trivet_peer_v1_peersvc_peer_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.peer.v1.Peer.Hello:input_type -> trivet.peer.v1.HelloRequest
@@ -115,32 +112,30 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_depIdxs = []int32{
 	15, // 15: trivet.peer.v1.Peer.Health:input_type -> trivet.peer.v1.HealthRequest
 	16, // 16: trivet.peer.v1.Peer.ListBundles:input_type -> trivet.peer.v1.ListBundlesRequest
 	17, // 17: trivet.peer.v1.Peer.FetchState:input_type -> trivet.peer.v1.FetchStateRequest
-	18, // 18: trivet.peer.v1.Peer.Restore:input_type -> trivet.peer.v1.RestoreChunk
-	19, // 19: trivet.peer.v1.Peer.StageSealKey:input_type -> trivet.peer.v1.StageSealKeyRequest
-	20, // 20: trivet.peer.v1.Peer.Relay:input_type -> telepresence.manager.TunnelMessage
-	21, // 21: trivet.peer.v1.Peer.Hello:output_type -> trivet.peer.v1.HelloResponse
-	22, // 22: trivet.peer.v1.Peer.Propose:output_type -> trivet.peer.v1.ProposeResponse
-	23, // 23: trivet.peer.v1.Peer.ReadRevision:output_type -> trivet.peer.v1.ReadRevisionResponse
-	24, // 24: trivet.peer.v1.Peer.Touch:output_type -> trivet.peer.v1.TouchResponse
-	25, // 25: trivet.peer.v1.Peer.WatchAttachments:output_type -> trivet.peer.v1.AttachmentUpdate
-	26, // 26: trivet.peer.v1.Peer.Dial:output_type -> trivet.peer.v1.DialOfferResponse
-	27, // 27: trivet.peer.v1.Peer.QueryAgent:output_type -> trivet.peer.v1.QueryAgentResponse
-	28, // 28: trivet.peer.v1.Peer.Transfer:output_type -> trivet.peer.v1.TransferResponse
-	29, // 29: trivet.peer.v1.Peer.ConfirmTerm:output_type -> trivet.peer.v1.ConfirmTermResponse
-	30, // 30: trivet.peer.v1.Peer.Evidence:output_type -> trivet.peer.v1.EvidenceResponse
-	31, // 31: trivet.peer.v1.Peer.Join:output_type -> trivet.peer.v1.JoinResponse
-	32, // 32: trivet.peer.v1.Peer.Remove:output_type -> trivet.peer.v1.RemoveResponse
-	33, // 33: trivet.peer.v1.Peer.GetActors:output_type -> trivet.operator.v1.GetActorsResponse
-	34, // 34: trivet.peer.v1.Peer.ProfileProcess:output_type -> trivet.operator.v1.ProfileProcessResponse
-	35, // 35: trivet.peer.v1.Peer.Digests:output_type -> trivet.peer.v1.DigestsResponse
-	36, // 36: trivet.peer.v1.Peer.Health:output_type -> trivet.peer.v1.HealthResponse
-	37, // 37: trivet.peer.v1.Peer.ListBundles:output_type -> trivet.peer.v1.ListBundlesResponse
-	38, // 38: trivet.peer.v1.Peer.FetchState:output_type -> trivet.peer.v1.StateChunk
-	39, // 39: trivet.peer.v1.Peer.Restore:output_type -> trivet.peer.v1.RestoreResponse
-	40, // 40: trivet.peer.v1.Peer.StageSealKey:output_type -> trivet.peer.v1.StageSealKeyResponse
-	20, // 41: trivet.peer.v1.Peer.Relay:output_type -> telepresence.manager.TunnelMessage
-	21, // [21:42] is the sub-list for method output_type
-	0,  // [0:21] is the sub-list for method input_type
+	18, // 18: trivet.peer.v1.Peer.StageSealKey:input_type -> trivet.peer.v1.StageSealKeyRequest
+	19, // 19: trivet.peer.v1.Peer.Relay:input_type -> telepresence.manager.TunnelMessage
+	20, // 20: trivet.peer.v1.Peer.Hello:output_type -> trivet.peer.v1.HelloResponse
+	21, // 21: trivet.peer.v1.Peer.Propose:output_type -> trivet.peer.v1.ProposeResponse
+	22, // 22: trivet.peer.v1.Peer.ReadRevision:output_type -> trivet.peer.v1.ReadRevisionResponse
+	23, // 23: trivet.peer.v1.Peer.Touch:output_type -> trivet.peer.v1.TouchResponse
+	24, // 24: trivet.peer.v1.Peer.WatchAttachments:output_type -> trivet.peer.v1.AttachmentUpdate
+	25, // 25: trivet.peer.v1.Peer.Dial:output_type -> trivet.peer.v1.DialOfferResponse
+	26, // 26: trivet.peer.v1.Peer.QueryAgent:output_type -> trivet.peer.v1.QueryAgentResponse
+	27, // 27: trivet.peer.v1.Peer.Transfer:output_type -> trivet.peer.v1.TransferResponse
+	28, // 28: trivet.peer.v1.Peer.ConfirmTerm:output_type -> trivet.peer.v1.ConfirmTermResponse
+	29, // 29: trivet.peer.v1.Peer.Evidence:output_type -> trivet.peer.v1.EvidenceResponse
+	30, // 30: trivet.peer.v1.Peer.Join:output_type -> trivet.peer.v1.JoinResponse
+	31, // 31: trivet.peer.v1.Peer.Remove:output_type -> trivet.peer.v1.RemoveResponse
+	32, // 32: trivet.peer.v1.Peer.GetActors:output_type -> trivet.operator.v1.GetActorsResponse
+	33, // 33: trivet.peer.v1.Peer.ProfileProcess:output_type -> trivet.operator.v1.ProfileProcessResponse
+	34, // 34: trivet.peer.v1.Peer.Digests:output_type -> trivet.peer.v1.DigestsResponse
+	35, // 35: trivet.peer.v1.Peer.Health:output_type -> trivet.peer.v1.HealthResponse
+	36, // 36: trivet.peer.v1.Peer.ListBundles:output_type -> trivet.peer.v1.ListBundlesResponse
+	37, // 37: trivet.peer.v1.Peer.FetchState:output_type -> trivet.peer.v1.StateChunk
+	38, // 38: trivet.peer.v1.Peer.StageSealKey:output_type -> trivet.peer.v1.StageSealKeyResponse
+	19, // 39: trivet.peer.v1.Peer.Relay:output_type -> telepresence.manager.TunnelMessage
+	20, // [20:40] is the sub-list for method output_type
+	0,  // [0:20] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

@@ -40,7 +40,6 @@ const (
 	Peer_Health_FullMethodName           = "/trivet.peer.v1.Peer/Health"
 	Peer_ListBundles_FullMethodName      = "/trivet.peer.v1.Peer/ListBundles"
 	Peer_FetchState_FullMethodName       = "/trivet.peer.v1.Peer/FetchState"
-	Peer_Restore_FullMethodName          = "/trivet.peer.v1.Peer/Restore"
 	Peer_StageSealKey_FullMethodName     = "/trivet.peer.v1.Peer/StageSealKey"
 	Peer_Relay_FullMethodName            = "/trivet.peer.v1.Peer/Relay"
 )
@@ -92,8 +91,6 @@ type PeerClient interface {
 	ListBundles(ctx context.Context, in *v1.ListBundlesRequest, opts ...grpc.CallOption) (*v1.ListBundlesResponse, error)
 	// FetchState streams the receiver's state to repair a diverged server.
 	FetchState(ctx context.Context, in *v1.FetchStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.StateChunk], error)
-	// Restore replaces the cluster state with a snapshot archive. Leader only.
-	Restore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.RestoreChunk, v1.RestoreResponse], error)
 	// StageSealKey stores the seal key that a retirement is about to activate.
 	StageSealKey(ctx context.Context, in *v1.StageSealKeyRequest, opts ...grpc.CallOption) (*v1.StageSealKeyResponse, error)
 	// Relay connects a tunnel end on the caller to the end waiting on the
@@ -308,19 +305,6 @@ func (c *peerClient) FetchState(ctx context.Context, in *v1.FetchStateRequest, o
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Peer_FetchStateClient = grpc.ServerStreamingClient[v1.StateChunk]
 
-func (c *peerClient) Restore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.RestoreChunk, v1.RestoreResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Peer_ServiceDesc.Streams[2], Peer_Restore_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[v1.RestoreChunk, v1.RestoreResponse]{ClientStream: stream}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Peer_RestoreClient = grpc.ClientStreamingClient[v1.RestoreChunk, v1.RestoreResponse]
-
 func (c *peerClient) StageSealKey(ctx context.Context, in *v1.StageSealKeyRequest, opts ...grpc.CallOption) (*v1.StageSealKeyResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.StageSealKeyResponse)
@@ -333,7 +317,7 @@ func (c *peerClient) StageSealKey(ctx context.Context, in *v1.StageSealKeyReques
 
 func (c *peerClient) Relay(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[manager.TunnelMessage, manager.TunnelMessage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Peer_ServiceDesc.Streams[3], Peer_Relay_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Peer_ServiceDesc.Streams[2], Peer_Relay_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -391,8 +375,6 @@ type PeerServer interface {
 	ListBundles(context.Context, *v1.ListBundlesRequest) (*v1.ListBundlesResponse, error)
 	// FetchState streams the receiver's state to repair a diverged server.
 	FetchState(*v1.FetchStateRequest, grpc.ServerStreamingServer[v1.StateChunk]) error
-	// Restore replaces the cluster state with a snapshot archive. Leader only.
-	Restore(grpc.ClientStreamingServer[v1.RestoreChunk, v1.RestoreResponse]) error
 	// StageSealKey stores the seal key that a retirement is about to activate.
 	StageSealKey(context.Context, *v1.StageSealKeyRequest) (*v1.StageSealKeyResponse, error)
 	// Relay connects a tunnel end on the caller to the end waiting on the
@@ -462,9 +444,6 @@ func (UnimplementedPeerServer) ListBundles(context.Context, *v1.ListBundlesReque
 }
 func (UnimplementedPeerServer) FetchState(*v1.FetchStateRequest, grpc.ServerStreamingServer[v1.StateChunk]) error {
 	return status.Error(codes.Unimplemented, "method FetchState not implemented")
-}
-func (UnimplementedPeerServer) Restore(grpc.ClientStreamingServer[v1.RestoreChunk, v1.RestoreResponse]) error {
-	return status.Error(codes.Unimplemented, "method Restore not implemented")
 }
 func (UnimplementedPeerServer) StageSealKey(context.Context, *v1.StageSealKeyRequest) (*v1.StageSealKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method StageSealKey not implemented")
@@ -803,13 +782,6 @@ func _Peer_FetchState_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Peer_FetchStateServer = grpc.ServerStreamingServer[v1.StateChunk]
 
-func _Peer_Restore_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(PeerServer).Restore(&grpc.GenericServerStream[v1.RestoreChunk, v1.RestoreResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Peer_RestoreServer = grpc.ClientStreamingServer[v1.RestoreChunk, v1.RestoreResponse]
-
 func _Peer_StageSealKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.StageSealKeyRequest)
 	if err := dec(in); err != nil {
@@ -921,11 +893,6 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "FetchState",
 			Handler:       _Peer_FetchState_Handler,
 			ServerStreams: true,
-		},
-		{
-			StreamName:    "Restore",
-			Handler:       _Peer_Restore_Handler,
-			ClientStreams: true,
 		},
 		{
 			StreamName:    "Relay",
