@@ -85,10 +85,9 @@ func (d *Directory) Run(ctx context.Context, reconcile func(context.Context, []r
 // put records a server's description of itself. A known name with a new ID means
 // that the server lost its data, so its old entry is dropped. Another cluster may use the same names.
 func (d *Directory) put(info *peerv1.ServerInfo) {
-	isStranger := d.isStranger(info)
 	d.mu.Lock()
 	maps.DeleteFunc(d.infos, func(_ string, old *peerv1.ServerInfo) bool {
-		return old.GetName() == info.GetName() && (!isStranger || d.isStranger(old))
+		return old.GetName() == info.GetName() && !areSeparate(old.GetOrigin(), info.GetOrigin())
 	})
 	d.infos[info.GetId()] = info
 	d.mu.Unlock()

@@ -21,10 +21,11 @@ const greetingTTL = 3 * helloInterval
 
 // isStranger reports whether info describes a server that is known to belong to another cluster.
 func (d *Directory) isStranger(info *peerv1.ServerInfo) bool {
-	own := d.root().Origin()
-	differs := own != "" && info.GetOrigin() != "" && info.GetOrigin() != own
-	return differs && findMember(d.raft.Members(), info.GetId()) == nil
+	return areSeparate(d.root().Origin(), info.GetOrigin()) && findMember(d.raft.Members(), info.GetId()) == nil
 }
+
+// areSeparate reports whether two origins are known, and differ.
+func areSeparate(a, b string) bool { return a != "" && b != "" && a != b }
 
 // checkOrigin returns an error unless a server is a member, is empty, or is known to have a part of this cluster's log.
 func (d *Directory) checkOrigin(info *peerv1.ServerInfo) error {
@@ -51,7 +52,7 @@ func (d *Discovery) checkOneCluster() error {
 		_, recent := d.dir.recentSample(info.GetId())
 		if recent && info.GetOrigin() != "" && !slices.Contains(origins, info.GetOrigin()) {
 			origins = append(origins, info.GetOrigin())
-			names = append(names, info.GetName())
+			names = append(names, info.GetName()+" at "+info.GetAddress())
 		}
 	}
 	if len(origins) < 2 {
