@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"os"
+	"slices"
 
 	"github.com/ncruces/go-sqlite3"
 
@@ -18,12 +20,20 @@ import (
 // would raise SIGBUS on a full disk. The log stays near 1 MiB.
 const setupSQL = `
 PRAGMA locking_mode = EXCLUSIVE;
+%s;
 PRAGMA cache_size = -256;
 PRAGMA cell_size_check = ON;
 PRAGMA secure_delete = FAST;
 PRAGMA wal_autocheckpoint = 256;
-PRAGMA journal_size_limit = 2097152;
-PRAGMA synchronous = %s`
+PRAGMA journal_size_limit = 2097152`
+
+// One of these settings completes setupSQL.
+const (
+	normalSQL  = "PRAGMA synchronous = NORMAL"
+	durableSQL = "PRAGMA synchronous = FULL"
+	// tolerantSQL only reads, and accepts a file that is shorter than its header says.
+	tolerantSQL = "PRAGMA writable_schema = ON; PRAGMA query_only = ON"
+)
 
 // fileVersion is the format version of a database, which it records as its user_version. 0 stands for 1.
 const fileVersion = 1
@@ -51,13 +61,13 @@ type state struct {
 	History history `json:"history"`
 }
 
-func openDatabase(path string, durable bool) (*database, error) {
+func openDatabase(path, settings string) (*database, error) {
 	conn, err := sqlite3.OpenFlags(path, sqlite3.OPEN_READWRITE|sqlite3.OPEN_CREATE)
 	if err != nil {
 		return nil, err
 	}
 	db := &database{conn}
-	if err := db.setUp(durable); err != nil {
+	if err := db.setUp(settings); err != nil {
 		if log, statErr := os.Stat(path + "-wal"); statErr == nil && log.Size() > 0 {
 			// Closing would move the log into a file that may have been refused.
 			_, _ = db.Config(sqlite3.DBCONFIG_NO_CKPT_ON_CLOSE, true) // fails only for an unknown option
@@ -68,12 +78,8 @@ func openDatabase(path string, durable bool) (*database, error) {
 }
 
 // setUp does not write to an existing database, which stays readable on a full disk.
-func (db *database) setUp(durable bool) error {
-	synchronous := "NORMAL"
-	if durable {
-		synchronous = "FULL"
-	}
-	if err := db.Exec(fmt.Sprintf(setupSQL, synchronous)); err != nil {
+func (db *database) setUp(settings string) error {
+	if err := db.Exec(fmt.Sprintf(setupSQL, settings)); err != nil {
 		return err
 	}
 	found, err := db.queryInt("PRAGMA user_version")
@@ -89,9 +95,12 @@ func (db *database) setUp(durable bool) error {
 	return db.selectBlocks(true, "false", "", nil) // finds a missing column before anything is written
 }
 
+// databaseSuffixes turn the path of a database into those of its logs and of itself.
+var databaseSuffixes = []string{"-wal", "-journal", ""}
+
 // removeDatabase removes the log first, so that a new database never finds an old one.
 func removeDatabase(path string) error {
-	for _, suffix := range []string{"-wal", "-journal", ""} {
+	for _, suffix := range databaseSuffixes {
 		if err := os.Remove(path + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -227,6 +236,43 @@ func (db *database) readBlock(first uint64) (found storedBlock, err error) {
 		return false
 	})
 	return found, err
+}
+
+// readableBlocks yields, in order and a few at a time, the intact blocks that a damaged database has before
+// the row ID end. After an error it resumes with the next block.
+func (db *database) readableBlocks(end uint64) iter.Seq[[]storedBlock] {
+	return func(yield func([]storedBlock) bool) {
+		for firsts := db.listBlocks(); len(firsts) > 0; {
+			var page []storedBlock
+			from, size := firsts[0], 0
+			_ = db.readBlocks(from, new(Range), func(b storedBlock) bool {
+				if b.first >= from && b.first < end && b.checksum == b.computeChecksum() {
+					page, size, from = append(page, b), size+len(b.data), b.first+1
+				}
+				return len(page) < pageBlocks && size < trimBytes
+			})
+			if len(page) > 0 && !yield(page) {
+				return
+			}
+			next, _ := slices.BinarySearch(firsts, from)
+			firsts = firsts[max(next, 1):]
+		}
+	}
+}
+
+// listBlocks returns the first row IDs of the blocks of a damaged database, sorted. The table and each
+// index list them all, but only up to their first damaged page.
+func (db *database) listBlocks() (firsts []uint64) {
+	for _, source := range []string{"NOT INDEXED", "INDEXED BY blocks_by_time", "INDEXED BY blocks_by_namespace"} {
+		_ = db.withStatement("SELECT first FROM blocks "+source, func(stmt *sqlite3.Stmt) error {
+			for stmt.Step() {
+				firsts = append(firsts, uint64(stmt.ColumnInt64(0)))
+			}
+			return nil
+		})
+	}
+	slices.Sort(firsts)
+	return slices.Compact(firsts)
 }
 
 // countRows returns the number of rows in the blocks that start in [from, to).

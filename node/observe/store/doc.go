@@ -6,8 +6,9 @@
 // with the schema versions and the gaps. Readers copy a few blocks at a time and
 // hold no lock while they process them.
 //
-// Only a corrupt file or block is deleted. A file of a newer version, or with a layout that this build
-// does not know, stays as it is until it is purged, and its module's status has the error.
+// A corrupt file is moved aside, and its readable blocks are copied to a new one. A file of a newer version,
+// or with a layout that this build does not know, stays as it is until it is purged, and its module's status
+// has the error.
 //
 // # Eviction
 //

@@ -77,6 +77,13 @@ func (x *index) count(removed, added []storedBlock) {
 	}
 }
 
+// withoutRows returns a copy of x that counts no rows.
+func (x *index) withoutRows() index {
+	empty := *x
+	empty.Rows, empty.Unexported, empty.Bytes = 0, 0, nil
+	return empty
+}
+
 // trim forgets the versions of the rows before first.
 func (x *index) trim(first uint64) {
 	x.First = first

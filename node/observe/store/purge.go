@@ -46,7 +46,7 @@ func (s *Store) Purge(module string) (rows, unexported uint64, err error) {
 func (t *table) purge() (rows, unexported uint64, err error) {
 	defer panics.RecoverTo(&err)
 	unexported = t.countUnexported()
-	if rows, err = t.discard(CausePurged); err == nil && unexported > 0 {
+	if rows, err = t.discard(); err == nil && unexported > 0 {
 		t.logger.Warn("discarded rows that were not exported", "rows", unexported)
 	}
 	return rows, unexported, err
@@ -95,7 +95,8 @@ func (s *Store) reconcileTable(t *table, desired *nodev1.DesiredModules) error {
 	m, exists := desired.GetModules()[rowset.ModuleOf(t.module)]
 	deleted := was.isDeleted(desired, t.module)
 	if !exists {
-		if deleted || unused {
+		isEmpty := unused && !t.hasDamagedFile()
+		if deleted || isEmpty {
 			return s.remove(t)
 		}
 		return nil

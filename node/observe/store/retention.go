@@ -28,6 +28,7 @@ func (s *Store) pruneLoop(ctx context.Context) {
 				t.expire()
 				t.flush()
 			}
+			s.expireDamaged()
 		case <-ctx.Done():
 			return
 		}

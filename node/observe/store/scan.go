@@ -172,8 +172,7 @@ func (t *table) deleteDamaged(b storedBlock, cause error) error {
 		if err != nil || current.first != b.first { // another reader has already deleted it
 			return err
 		}
-		t.logger.Error("deleting damaged block", "path", t.path, "rows", b.count, "err", cause)
-		t.update(func() { t.damagedAt = time.Now() })
+		t.reportDamage(fmt.Sprintf("a block of %d rows is lost (%v)", b.count, cause))
 		return t.commit(t.index, edit{removed: []storedBlock{b}, gaps: []Gap{b.gap(CauseDamaged)}})
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"os"
@@ -65,7 +66,7 @@ func Open(dir string, opts Options) (*Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create row store: %w", err)
 	}
-	files, err := os.ReadDir(dir)
+	files, err := listFiles(dir)
 	if err != nil {
 		return nil, fmt.Errorf("open row store: %w", err)
 	}
@@ -73,12 +74,16 @@ func Open(dir string, opts Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	lastUse := time.Now()
+	if len(files) > 0 {
+		lastUse = files[0].ModTime()
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Store{
 		dir:    dir,
 		opts:   opts,
 		codec:  codec,
-		clock:  newRetentionClock(),
+		clock:  newRetentionClock(lastUse),
 		grown:  make(chan struct{}, 1),
 		cancel: cancel,
 		tables: make(map[string]*table),
@@ -91,6 +96,23 @@ func Open(dir string, opts Options) (*Store, error) {
 	}
 	s.pruner.Go(func() { s.pruneLoop(ctx) })
 	return s, nil
+}
+
+// listFiles returns the files in dir, starting with the one that was written last.
+func listFiles(dir string) (files []fs.FileInfo, err error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, entry := range entries {
+		file, err := entry.Info()
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, file)
+	}
+	slices.SortFunc(files, func(a, b fs.FileInfo) int { return b.ModTime().Compare(a.ModTime()) })
+	return files, nil
 }
 
 // Close writes the queued rows and closes the databases.

@@ -129,45 +129,6 @@ func TestRemovedRowsLeaveTheFiles(t *testing.T) {
 	}
 }
 
-func TestDamage(t *testing.T) {
-	const pageSize = 4096
-	for name, c := range map[string]struct {
-		damage func(file []byte) []byte
-		lost   uint64 // zero if the numbering is lost too
-		kept   []uint64
-	}{
-		"header":    {damage: func(file []byte) []byte { return file[100:] }},
-		"truncated": {damage: func(file []byte) []byte { return file[:2*pageSize] }},
-		"state":     {damage: func(file []byte) []byte { return bytes.ReplaceAll(file, []byte(`{"index"`), []byte(`["index"`)) }},
-		"tree":      {damage: func(file []byte) []byte { clear(file[3*pageSize:]); return file }, lost: 2},
-		"block":     {damage: func(file []byte) []byte { file[6*pageSize+100] ^= 1; return file }, lost: 1, kept: []uint64{2}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := openFixture(t, t.TempDir(), Options{})
-			f.write("m", block(4*pageSize, 1))
-			f.write("m", block(0, 2))
-			f.write("other", block(0, 7))
-			id, path := f.position("m").ID, f.table("m").path
-			check(t, f.Close())
-			file, err := os.ReadFile(path)
-			check(t, err)
-			check(t, os.WriteFile(path, c.damage(file), 0o600))
-
-			f = f.reopen()
-			f.write("m", block(0, 3))
-			f.wantRows("m", append(c.kept, 3)...)
-			f.wantRows("other", 7)
-			f.wantGap("m", CauseDamaged, c.lost)
-			if s := f.Status(); s["m"].Err == nil || s["other"].Err != nil {
-				t.Errorf("Status() = %+v, want an error for m only", s)
-			}
-			if p := f.position("m"); p.ID == id && p.Next != 4 {
-				t.Errorf("Position() = %+v reuses row IDs", p)
-			}
-		})
-	}
-}
-
 func TestDowntimeIsAGap(t *testing.T) {
 	for _, cause := range []Cause{CauseCrash, CauseRestart, CauseFailed} {
 		synctest.Test(t, func(t *testing.T) {

@@ -23,9 +23,6 @@ const (
 	queueBytes = 16 << 20
 	// Rows are written after writeDelay, or as soon as writeBytes have accumulated.
 	writeDelay, writeBytes = time.Second, 1 << 20
-	// damageNotice is how long the status reports a loss to a damaged file. The gap
-	// remains afterwards.
-	damageNotice = time.Hour
 )
 
 var errClosed = errors.New("the module's row store is closed")
@@ -56,6 +53,7 @@ type table struct {
 	running   bool           // guarded by mu
 	dirty     bool           // guarded by mu; there are unsaved changes
 	stats     sink.Status    // guarded by mu
+	damage    error          // guarded by mu; the latest that was found
 	damagedAt time.Time      // guarded by mu
 }
 
@@ -138,8 +136,7 @@ func (t *table) status() sink.Status {
 		s.Lag = time.Since(t.queuedAt)
 	}
 	if s.Err == nil && time.Since(t.damagedAt) < damageNotice {
-		s.Err = fmt.Errorf("%s was found damaged at %s; earlier rows are lost, new rows are stored",
-			t.path, t.damagedAt.UTC().Format(time.RFC3339))
+		s.Err = t.damage
 	}
 	return s
 }
@@ -212,7 +209,7 @@ func (t *table) access(use func() error) error {
 
 func (t *table) insert(blocks []rowset.Block) error {
 	x := t.index
-	now, _ := t.store.clock.now()
+	_, now, _ := t.store.clock.now()
 	var packed []storedBlock
 	for _, b := range blocks {
 		first := x.add(b)
@@ -230,15 +227,20 @@ type edit struct {
 	gaps           []Gap
 }
 
-// commit saves e together with an index in which its new rows have IDs.
-func (t *table) commit(x index, e edit) error {
-	x.count(e.removed, e.added)
+// stateWith returns the state to save for an index and additional gaps.
+func (t *table) stateWith(x index, gaps []Gap) state {
 	t.mu.Lock()
 	h := t.history
 	h.Gaps = slices.Clone(h.Gaps)
 	t.mu.Unlock()
-	h.add(e.gaps...)
-	s := state{Index: x, History: h}
+	h.add(gaps...)
+	return state{Index: x, History: h}
+}
+
+// commit saves e together with an index in which its new rows have IDs.
+func (t *table) commit(x index, e edit) error {
+	x.count(e.removed, e.added)
+	s := t.stateWith(x, e.gaps)
 	if err := t.db.commit(&s, e.removed, e.added); err != nil {
 		return err
 	}
@@ -264,8 +266,7 @@ func (t *table) accessLocked(use func() error) error {
 	err := t.attempt(use)
 	if isDamaged(err) {
 		t.logger.Error("replacing damaged row database", "path", t.path, "err", err)
-		if _, err = t.discard(CauseDamaged); err == nil {
-			t.update(func() { t.damagedAt = time.Now() })
+		if err = t.replaceDamaged(); err == nil {
 			err = t.attempt(use)
 		}
 	}
@@ -285,28 +286,39 @@ func (t *table) accessLocked(use func() error) error {
 func (t *table) attempt(use func() error) (err error) {
 	// The SQLite library panics when it runs out of memory.
 	defer panics.Recover(func(panicked error) { err = errors.Join(panicked, t.closeDatabase()) })
-	if t.db == nil {
-		t.db, err = openDatabase(t.path, t.isExported())
-		if err != nil {
-			return err
-		}
+	if err := t.open(); err != nil {
+		return err
 	}
-	if t.index.ID == uuid.Nil {
-		if err := t.load(); err != nil {
-			return err
-		}
+	if err := t.load(t.db); err != nil {
+		return err
 	}
 	return use()
 }
 
-// load reads the saved state. If earlier attempts failed, the module may already
-// have a history in memory.
-func (t *table) load() error {
-	saved, err := t.db.readState()
+// open opens t.db unless it is open.
+func (t *table) open() (err error) {
+	if t.db != nil {
+		return nil
+	}
+	settings := normalSQL
+	if t.isExported() {
+		settings = durableSQL
+	}
+	t.db, err = openDatabase(t.path, settings)
+	return err
+}
+
+// load reads the saved state, unless t has it. If earlier attempts failed, the module may
+// already have a history in memory.
+func (t *table) load(db *database) error {
+	if t.index.ID != uuid.Nil {
+		return nil
+	}
+	saved, err := db.readState()
 	if err != nil {
 		return err
 	}
-	size, err := t.db.size()
+	size, err := db.size()
 	if err != nil {
 		return err
 	}
@@ -323,19 +335,19 @@ func (t *table) load() error {
 	return nil
 }
 
-// discard deletes all stored rows by removing the file, which works on a full disk.
+// discard deletes all stored rows by removing the files, which works on a full disk.
 // Row IDs continue, so that an export can count the rows that it missed.
-func (t *table) discard(cause Cause) (rows uint64, err error) {
+func (t *table) discard() (rows uint64, err error) {
 	_ = t.closeDatabase() // the content no longer matters
-	if err := removeDatabase(t.path); err != nil {
+	if err := errors.Join(removeDatabase(t.path+asideSuffix), removeDatabase(t.path)); err != nil {
 		return 0, err
 	}
 	t.update(func() {
 		now := time.Now()
 		rows, t.size = t.index.Rows, 0
-		t.index.Rows, t.index.Unexported, t.index.Bytes = 0, 0, nil
+		t.index = t.index.withoutRows()
 		t.index.trim(t.index.Next)
-		t.history.Gaps = []Gap{{Cause: cause, From: now.Add(-t.store.opts.Age), To: now, Rows: rows}}
+		t.history.Gaps = []Gap{{Cause: CausePurged, From: now.Add(-t.store.opts.Age), To: now, Rows: rows}}
 	})
 	return rows, nil
 }
