@@ -186,7 +186,7 @@ func TestServeLocalRejectsRemoteCallers(t *testing.T) {
 func TestCallsRequireAudit(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Audit = debug.NewCallLog(filepath.Join(t.TempDir(), "none", "audit.jsonl"), debug.DefaultCallLogBytes)
+		c.Audit = debug.NewCallLog(filepath.Join(t.TempDir(), "none", "audit.jsonl"), debug.DefaultCallLogBytes, slog.New(slog.DiscardHandler))
 		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigSettings{}, time.Now)
 	})
 	client := f.client()

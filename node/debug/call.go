@@ -72,7 +72,6 @@ func (s *Service) serveCall(ctx context.Context, c call) error {
 		}
 	}
 	s.cfg.Metrics.calls.WithLabelValues(c.method, rec.Code).Inc()
-	s.cfg.Logger.Info("debug call", "method", c.method, "caller", caller, "code", rec.Code, "reason", rec.Reason, "duration", rec.Duration)
 	if isPlaintext(ctx) {
 		return errs.PlainStatus(err) // dbg shows only the message
 	}

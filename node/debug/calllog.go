@@ -1,9 +1,9 @@
 // This file records calls to a node's debug service as JSON lines, one when a
 // call starts and one when it ends.
 //
-// A full file is rotated to FILE.1, replacing the previous one. Writes are
-// unbuffered, so records survive a process crash. If the file cannot be opened, the
-// next write tries again.
+// A full file is rotated to FILE.1, replacing the previous one. Every record is also in
+// the process's log, which can be kept for longer. Writes are unbuffered, so records
+// survive a process crash. If the file cannot be opened, the next write tries again.
 
 package debug
 
@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"sync"
 	"time"
@@ -49,8 +50,9 @@ const (
 
 // CallLog writes records to a file. It is safe for concurrent use.
 type CallLog struct {
-	path string
-	max  int64
+	path   string
+	max    int64
+	logger *slog.Logger
 
 	mu     sync.Mutex
 	f      *os.File // guarded by mu; nil until the first record
@@ -60,7 +62,9 @@ type CallLog struct {
 
 // NewCallLog returns a CallLog that appends to path, creating it with mode 0600 and rotating
 // it at maxBytes.
-func NewCallLog(path string, maxBytes int64) *CallLog { return &CallLog{path: path, max: maxBytes} }
+func NewCallLog(path string, maxBytes int64, logger *slog.Logger) *CallLog {
+	return &CallLog{path: path, max: maxBytes, logger: logger}
+}
 
 // open opens the file; l.mu is held.
 func (l *CallLog) open() error {
@@ -83,6 +87,7 @@ func (l *CallLog) Write(r CallRecord) error {
 	if err != nil {
 		return fmt.Errorf("write audit log: %w", err)
 	}
+	l.logger.Info("debug call", "record", json.RawMessage(line))
 	line = append(line, '\n')
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,6 +115,9 @@ func (l *CallLog) Write(r CallRecord) error {
 // rotate starts a new file, or keeps the current one on error. The caller must hold
 // l.mu.
 func (l *CallLog) rotate() error {
+	if oldest, err := os.Stat(l.path + ".1"); err == nil {
+		l.logger.Warn("the audit log is full; its oldest records remain only in this log", "path", l.path, "until", oldest.ModTime())
+	}
 	if err := os.Rename(l.path, l.path+".1"); err != nil {
 		return fmt.Errorf("rotate audit log: %w", err)
 	}

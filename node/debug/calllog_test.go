@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -35,7 +36,7 @@ func TestAppend(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "audit.jsonl")
 	for i := range 2 {
-		l := debug.NewCallLog(path, debug.DefaultCallLogBytes)
+		l := debug.NewCallLog(path, debug.DefaultCallLogBytes, slog.New(slog.DiscardHandler))
 		if err := l.Write(debug.CallRecord{Call: fmt.Sprint(i), Event: debug.CallBegin, Details: map[string]any{"id": "x"}}); err != nil {
 			t.Fatal(err)
 		}
@@ -57,8 +58,9 @@ func TestAppend(t *testing.T) {
 func TestRotation(t *testing.T) {
 	t.Parallel()
 	const limit = 2000
+	var log strings.Builder
 	path := filepath.Join(t.TempDir(), "audit.jsonl")
-	l := debug.NewCallLog(path, limit)
+	l := debug.NewCallLog(path, limit, slog.New(slog.NewJSONHandler(&log, nil)))
 	defer l.Close()
 	var wg sync.WaitGroup
 	for range 4 {
@@ -76,12 +78,15 @@ func TestRotation(t *testing.T) {
 			t.Errorf("Stat(%s) = %v, %v; want a non-empty file within the limit", p, st, err)
 		}
 	}
+	if n := strings.Count(log.String(), `"caller":"alice"`); n != 200 || !strings.Contains(log.String(), "the audit log is full") {
+		t.Errorf("the process's log has %d records, want all 200 and a warning", n)
+	}
 }
 
 func TestWriteRetriesOpen(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "later")
-	l := debug.NewCallLog(filepath.Join(dir, "audit.jsonl"), debug.DefaultCallLogBytes)
+	l := debug.NewCallLog(filepath.Join(dir, "audit.jsonl"), debug.DefaultCallLogBytes, slog.New(slog.DiscardHandler))
 	defer l.Close()
 	if err := l.Write(debug.CallRecord{}); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("Write() without the directory = %v, want fs.ErrNotExist", err)

@@ -64,7 +64,7 @@ type fixture struct {
 func newFixture(t *testing.T, configure func(*debug.Config)) *fixture {
 	t.Helper()
 	f := &fixture{t: t, logs: logtree.New(logtree.Config{PerDN: 5000}), audit: filepath.Join(t.TempDir(), "audit.jsonl")}
-	log := debug.NewCallLog(f.audit, debug.DefaultCallLogBytes)
+	log := debug.NewCallLog(f.audit, debug.DefaultCallLogBytes, slog.New(slog.DiscardHandler))
 	t.Cleanup(func() { log.Close() })
 	f.actors = actor.NewSystem(actor.Options{})
 	cfg := debug.Config{

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// auditFile is the name of the audit log in the state directory.
-	auditFile = "debug-audit.jsonl"
+	// AuditFile is the name of the audit log in the state directory.
+	AuditFile = "debug-audit.jsonl"
 	// listenRetryInterval is the delay between attempts to open the local listener.
 	listenRetryInterval = 10 * time.Second
 )
@@ -55,7 +55,7 @@ type Process struct {
 // Run serves the debug service until ctx is done: over carriers on relayed,
 // and in plaintext on the loopback address in p.Settings, if any.
 func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Source) error {
-	auditLog := NewCallLog(filepath.Join(p.StateDir, auditFile), DefaultCallLogBytes)
+	auditLog := NewCallLog(filepath.Join(p.StateDir, AuditFile), DefaultCallLogBytes, p.Logger)
 	defer auditLog.Close()
 	var wg sync.WaitGroup
 	defer wg.Wait()

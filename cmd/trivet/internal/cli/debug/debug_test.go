@@ -92,7 +92,7 @@ func newLocalNode(t *testing.T) (*clitest.Fixture, *fakeNode, string) {
 func startService(t *testing.T, d *fakeNode, images debug.ImageLoader, serve func(context.Context, *debug.Service) error) {
 	t.Helper()
 	d.logs = logtree.New(logtree.Config{})
-	log := debug.NewCallLog(filepath.Join(t.TempDir(), "audit.jsonl"), debug.DefaultCallLogBytes)
+	log := debug.NewCallLog(filepath.Join(t.TempDir(), "audit.jsonl"), debug.DefaultCallLogBytes, slog.New(slog.DiscardHandler))
 	ca := filepath.Join(t.TempDir(), "ca")
 	if _, err := pki.InitCA(ca, "kubernetes", time.Now()); err != nil {
 		t.Fatal(err)
