@@ -12,12 +12,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"trivet/internal/auth/provision"
 	"trivet/internal/devdir"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/fsutil"
 	"trivet/node"
+	"trivet/node/debug"
 )
 
 const (
@@ -45,22 +47,40 @@ func openRootState(ctx context.Context, req rootRequest) (dir string, lock io.Cl
 	if lock, err = fsutil.Lock(ctx, filepath.Join(dir, devdir.LockFile)); err != nil {
 		return "", nil, err
 	}
-	removeAbandonedStates(req.Owner.Dir)
+	removeAbandonedStates(rootStates, req.Owner.UID, req.Owner.Dir)
 	return dir, lock, os.WriteFile(filepath.Join(dir, ownerFile), []byte(req.Owner.Dir), 0o600)
 }
 
-// removeAbandonedStates removes the unused states of the environment in current, and those of deleted
-// environments. They hold recorded requests, which their users cannot delete.
-func removeAbandonedStates(current string) {
-	files, _ := filepath.Glob(filepath.Join(rootStates, "*", ownerFile)) // the pattern is valid
+// removeAbandonedStates removes the states, among a user's, of earlier clusters in the directory current
+// and of deleted environments. They hold recorded requests, which the user cannot delete. Other
+// users' environments may only seem deleted, because their home directories are not mounted.
+func removeAbandonedStates(states string, uid int, current string) {
+	files, _ := filepath.Glob(filepath.Join(states, rootStatePrefix(uid)+"*", ownerFile)) // the pattern is valid
 	for _, file := range files {
-		ownerDir, _ := os.ReadFile(file)
-		_, err := os.Lstat(string(ownerDir))
+		ownerDir, err := os.ReadFile(file)
+		if err != nil || len(ownerDir) == 0 {
+			continue
+		}
+		_, err = os.Lstat(string(ownerDir))
 		isAbandoned := string(ownerDir) == current || errors.Is(err, fs.ErrNotExist)
 		if dir := filepath.Dir(file); isAbandoned && !devdir.IsRunning(dir) {
-			_ = os.RemoveAll(dir) // the next start tries again
+			removeExceptAuditLogs(dir)
 		}
 	}
+}
+
+// removeExceptAuditLogs is like [os.RemoveAll], but leaves the audit logs with their directories.
+func removeExceptAuditLogs(dir string) {
+	entries, _ := os.ReadDir(dir)
+	for _, entry := range entries {
+		switch path := filepath.Join(dir, entry.Name()); {
+		case entry.IsDir():
+			removeExceptAuditLogs(path)
+		case !strings.HasPrefix(entry.Name(), debug.AuditFile):
+			_ = os.Remove(path) // a file that remains harms no later cluster
+		}
+	}
+	_ = os.Remove(dir) // fails unless it is empty
 }
 
 // saveCredentials keeps the files of an earlier run, which the node may have renewed.

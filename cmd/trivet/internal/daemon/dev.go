@@ -138,7 +138,7 @@ func (o *devOptions) checkStoredSize() error {
 	configs, _ := fs.Glob(os.DirFS(o.Dir), "server-?.yaml") // the pattern is valid
 	if n := len(configs); n > 0 && n != o.Servers {
 		return errs.Errorf(codes.FailedPrecondition, "the cluster in %s was created with --servers %d", o.Dir, n).
-			WithHint("use that number, delete the directory, or choose another --dir")
+			WithHint("use that number, or choose another --dir")
 	}
 	return nil
 }
