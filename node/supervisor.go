@@ -59,7 +59,7 @@ func Run(ctx context.Context, cfg *Config) error {
 		supervisor.RunIfUnowned(cfg.StateDir, func() { resumeContainers(cfg, logger) })
 	}
 	if cfg.ServiceAccount != nil {
-		defer uninstall.Clean(ctx, cfg.Name, cfg.StateDir, logger)
+		defer uninstall.Clean(ctx, cfg.StateDir, logger)
 		if err := cfg.enrollServiceAccount(ctx, logger); err != nil {
 			return err
 		}

@@ -1,9 +1,9 @@
 //go:build linux
 
-// Package uninstall deletes users' data from a Kubernetes node that trivet leaves for good.
+// Package uninstall deletes users' data from a Kubernetes node once trivet has been removed from the cluster.
 //
-// Nothing of trivet runs there afterwards, so the last pod does it as it ends. The signal is the same
-// as for an upgrade or a restart, so the pod asks the API server, and keeps the data if in doubt.
+// Nothing of trivet runs there afterwards, so the last pod does it as it ends. The signal is the same as for
+// an upgrade or a restart, so the pod asks the API server, and keeps the data unless the answer is certain.
 package uninstall
 
 import (
@@ -18,27 +18,26 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
-	"trivet/internal/kube"
 	"trivet/internal/kube/kubeapi"
 	"trivet/node/supervisor"
 )
 
 const (
-	// The Helm chart uses the same names.
-	daemonSet    = "trivet-node"
-	excludeLabel = kube.Group + "/exclude"
+	// The Helm chart uses the same names. The ConfigMap tells an uninstall from a deleted DaemonSet.
+	daemonSet = "trivet-node"
+	configMap = "trivet-installed"
 
 	namespaceFile  = "/var/run/secrets/kubernetes.io/serviceaccount/namespace"
 	requestTimeout = 3 * time.Second
-	// settleTime lets Helm delete the ServiceAccount after the DaemonSet, and exceeds the 10 s for which
-	// the API server remembers a token. It also lets the successor of a pod that was deleted by force start.
+	// settleTime lets Helm delete the ConfigMap after the DaemonSet, and lets a tool that
+	// replaces objects create them again.
 	settleTime = 15 * time.Second
 )
 
-// userData has the entries of the state directory that describe users or their workloads. The
-// directory is the administrator's choice, and may hold files that are not trivet's.
+// userData has the entries of the state directory that describe users or their workloads, except for
+// the audit log. The directory is the administrator's choice, and may hold files that are not trivet's.
 // deploy/packages/postremove has the same list.
-var userData = []string{"rows", "compiled", "desired-state.pb", "containers.yaml", "debug-audit.jsonl", "debug-audit.jsonl.1"}
+var userData = []string{"rows", "compiled", "desired-state.pb", "containers.yaml"}
 
 // A verdict says whether trivet stays on a node.
 type verdict int
@@ -50,17 +49,16 @@ const (
 	leaves
 )
 
-// Clean deletes users' data from stateDir if trivet has been uninstalled or the node has been
-// excluded. The node must have stopped. Clean does nothing outside a pod, or unless ctx is done:
-// a node that has failed is started again.
-func Clean(ctx context.Context, node, stateDir string, logger *slog.Logger) {
+// Clean deletes users' data from stateDir if trivet has been uninstalled. The node must have stopped.
+// Clean does nothing outside a pod, or unless ctx is done: a node that has failed is started again.
+func Clean(ctx context.Context, stateDir string, logger *slog.Logger) {
 	namespace, err := os.ReadFile(namespaceFile)
 	if err != nil || ctx.Err() == nil {
 		return
 	}
 	client, err := kubeapi.InCluster()
 	if err == nil {
-		ask := func() (verdict, error) { return askAPIServer(client, string(namespace), node) }
+		ask := func() (verdict, error) { return askAPIServer(client, string(namespace)) }
 		err = clean(stateDir, ask, logger)
 	}
 	if err != nil {
@@ -83,7 +81,7 @@ func clean(stateDir string, ask func() (verdict, error), logger *slog.Logger) er
 		return err
 	}
 	supervisor.RunIfUnowned(stateDir, func() {
-		logger.Info("trivet is leaving this node; deleting its stored rows")
+		logger.Info("trivet has been uninstalled; deleting the stored rows, and keeping the audit log")
 		for _, name := range userData {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(stateDir, name)))
 		}
@@ -91,26 +89,26 @@ func clean(stateDir string, ask func() (verdict, error), logger *slog.Logger) er
 	return err
 }
 
-// askAPIServer returns stays with an error if there is no answer.
-func askAPIServer(client *kubeapi.Client, namespace, nodeName string) (verdict, error) {
+// askAPIServer returns stays with an error if there is no answer. A rejected token is none: it
+// also follows from a pod that was deleted by force, a wrong clock or an outage of etcd.
+func askAPIServer(client *kubeapi.Client, namespace string) (verdict, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	var node corev1.Node
 	var ns corev1.Namespace
-	var set appsv1.DaemonSet
-	err := client.Get(ctx, kubeapi.Nodes, "", nodeName, &node)
-	if err == nil {
-		err = client.Get(ctx, corev1.SchemeGroupVersion.WithResource("namespaces"), "", namespace, &ns)
+	if err := client.Get(ctx, corev1.SchemeGroupVersion.WithResource("namespaces"), "", namespace, &ns); err != nil {
+		return stays, err
 	}
-	if err == nil {
-		err = client.Get(ctx, appsv1.SchemeGroupVersion.WithResource("daemonsets"), namespace, daemonSet, &set)
-	}
-	switch {
-	// The token is rejected once its ServiceAccount is gone. A namespace loses its pods first.
-	case apierrors.IsUnauthorized(err), ns.DeletionTimestamp != nil, node.Labels[excludeLabel] == "true":
+	if ns.DeletionTimestamp != nil {
 		return leaves, nil
-	case apierrors.IsForbidden(err), apierrors.IsNotFound(err), set.DeletionTimestamp != nil:
-		return mayLeave, nil
 	}
-	return stays, err
+	var set appsv1.DaemonSet
+	err := client.Get(ctx, appsv1.SchemeGroupVersion.WithResource("daemonsets"), namespace, daemonSet, &set)
+	if !apierrors.IsNotFound(err) && set.DeletionTimestamp == nil {
+		return stays, err
+	}
+	err = client.Get(ctx, kubeapi.ConfigMaps, namespace, configMap, new(corev1.ConfigMap))
+	if apierrors.IsNotFound(err) {
+		return leaves, nil
+	}
+	return mayLeave, err
 }

@@ -3,13 +3,17 @@
 package uninstall
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -21,33 +25,36 @@ import (
 )
 
 func TestVerdict(t *testing.T) {
-	const deleted = `"deletionTimestamp": "2027-01-01T00:00:00Z"`
-	for _, tt := range []struct {
-		// The object with this name gets the status or the metadata.
-		object   string
-		status   int
-		metadata string
+	const terminating, gone = -1, http.StatusNotFound
+	// An object exists unless it has a status.
+	type statuses map[string]int
+	for name, tt := range map[string]struct {
+		statuses statuses
 		want     verdict
+		wantErr  bool
 	}{
-		{want: stays},
-		{object: "n1", metadata: `"labels": {"trivet.dev/exclude": "false"}`, want: stays},
-		{object: "n1", status: http.StatusInternalServerError, want: stays},
-		{object: "n1", status: http.StatusForbidden, want: mayLeave},
-		{object: daemonSet, status: http.StatusNotFound, want: mayLeave},
-		{object: daemonSet, metadata: deleted, want: mayLeave},
-		{object: "n1", status: http.StatusUnauthorized, want: leaves},
-		{object: "n1", metadata: `"labels": {"trivet.dev/exclude": "true"}`, want: leaves},
-		{object: "tools", metadata: deleted, want: leaves},
+		"restart, or a label, selector or taint": {},
+		"rollback to a chart without the marker": {statuses: statuses{configMap: gone}},
+		"rejected token":                         {statuses: statuses{"tools": http.StatusUnauthorized}, wantErr: true},
+		"missing role":                           {statuses: statuses{daemonSet: http.StatusForbidden, configMap: gone}, wantErr: true},
+		"server error":                           {statuses: statuses{daemonSet: http.StatusInternalServerError, configMap: gone}, wantErr: true},
+		"proxy that finds nothing":               {statuses: statuses{"tools": gone, daemonSet: gone, configMap: gone}, wantErr: true},
+		"deleted DaemonSet":                      {statuses: statuses{daemonSet: gone}, want: mayLeave},
+		"terminating DaemonSet":                  {statuses: statuses{daemonSet: terminating}, want: mayLeave},
+		"unreadable marker":                      {statuses: statuses{daemonSet: gone, configMap: http.StatusForbidden}, want: mayLeave, wantErr: true},
+		"uninstall":                              {statuses: statuses{daemonSet: gone, configMap: gone}, want: leaves},
+		"uninstall in the foreground":            {statuses: statuses{daemonSet: terminating, configMap: gone}, want: leaves},
+		"deleted namespace":                      {statuses: statuses{"tools": terminating}, want: leaves},
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
-			switch {
-			case path.Base(r.URL.Path) != tt.object:
+			switch status := tt.statuses[path.Base(r.URL.Path)]; status {
+			case 0:
 				fmt.Fprint(w, "{}")
-			case tt.status != 0:
-				w.WriteHeader(tt.status)
+			case terminating:
+				fmt.Fprint(w, `{"metadata": {"deletionTimestamp": "2027-01-01T00:00:00Z"}}`)
 			default:
-				fmt.Fprintf(w, `{"metadata": {%s}}`, tt.metadata)
+				w.WriteHeader(status)
 			}
 		}))
 		t.Cleanup(server.Close)
@@ -55,8 +62,8 @@ func TestVerdict(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := askAPIServer(client, "tools", "n1"); got != tt.want || (err != nil) != (tt.status >= 500) {
-			t.Errorf("%+v: got %v, %v", tt, got, err)
+		if got, err := askAPIServer(client, "tools"); got != tt.want || (err != nil) != tt.wantErr {
+			t.Errorf("%s: got %v, %v", name, got, err)
 		}
 	}
 }
@@ -69,12 +76,12 @@ func TestClean(t *testing.T) {
 	}{
 		"restart":              {verdicts: []verdict{stays}, wantRows: true},
 		"deleted DaemonSet":    {verdicts: []verdict{mayLeave, mayLeave}, wantRows: true},
-		"passing rejection":    {verdicts: []verdict{leaves, stays}, wantRows: true},
+		"quick reinstall":      {verdicts: []verdict{leaves, stays}, wantRows: true},
 		"pod deleted by force": {verdicts: []verdict{leaves, leaves}, successor: true, wantRows: true},
 		"uninstall":            {verdicts: []verdict{mayLeave, leaves}},
 	} {
 		dir := t.TempDir()
-		for _, entry := range []string{"rows/module", "foreign"} {
+		for _, entry := range []string{"rows/module", "foreign", "debug-audit.jsonl", "debug-audit.jsonl.1"} {
 			if err := os.MkdirAll(filepath.Join(dir, entry), 0o700); err != nil {
 				t.Fatal(err)
 			}
@@ -93,9 +100,43 @@ func TestClean(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		for entry, want := range map[string]bool{"rows": tt.wantRows, "foreign": true} {
+		for entry, want := range map[string]bool{"rows": tt.wantRows, "foreign": true, "debug-audit.jsonl": true, "debug-audit.jsonl.1": true} {
 			if _, err := os.Stat(filepath.Join(dir, entry)); (err == nil) != want {
 				t.Errorf("%s: %s exists = %v, want %v", name, entry, err == nil, want)
+			}
+		}
+	}
+}
+
+func TestPackageRemoval(t *testing.T) {
+	script, err := os.ReadFile("../../deploy/packages/postremove")
+	if err != nil {
+		t.Fatal(err)
+	}
+	audit := []string{"trivet-node/state/debug-audit.jsonl", "trivet-node/state/debug-audit.jsonl.1", "trivet-server/data/audit-backlog"}
+	state := slices.Concat(audit, []string{"trivet-node/credentials/key", "trivet-server/data/raft/log"})
+	all := slices.Clone(state)
+	for _, name := range userData {
+		all = append(all, "trivet-node/state/"+name)
+	}
+	// dpkg passes an action, and rpm the number of versions that remain.
+	for arg, want := range map[string][]string{"remove": all, "upgrade": all, "1": all, "0": state, "purge": audit} {
+		dir := t.TempDir()
+		for _, name := range all {
+			file := filepath.Join(dir, name)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte("data"), 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		confined := strings.NewReplacer("/var/lib/", "./", "/run/", "./").Replace(string(script))
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", confined, "postremove", arg)
+		cmd.Dir = dir
+		if out, err := cmd.CombinedOutput(); err != nil || (arg == "purge" && !strings.Contains(string(out), audit[0])) {
+			t.Errorf("%s: %v, with the output %q", arg, err, out)
+		}
+		for _, name := range all {
+			if _, err := os.Stat(filepath.Join(dir, name)); (err == nil) != slices.Contains(want, name) {
+				t.Errorf("%s: %s exists = %t", arg, name, err == nil)
 			}
 		}
 	}

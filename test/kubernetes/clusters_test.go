@@ -94,7 +94,7 @@ func TestAwkwardCluster(t *testing.T) {
 	t.Log("installed")
 
 	_, err = helm("upgrade --set server.storage.className=broken")
-	findRepair(t, err, `cannot change once the servers have data`)
+	findRepair(t, err, `cannot change once the servers may have data`)
 
 	fillNode(t, kubetest.Node1)
 	must(t, cluster.LoadTrivet(t.Context(), "second"))

@@ -202,7 +202,7 @@ func (l *lifecycle) readLogs(t *testing.T) {
 	narrate(t, "\n$ trivet %s\n%s", strings.Join(args, " "), out)
 }
 
-// keepRows ends the node pods in each way. Only the node that is excluded loses its rows.
+// keepRows ends the node pods in each way. No node loses its rows.
 func (l *lifecycle) keepRows(t *testing.T) {
 	const marker = "/var/lib/trivet/rows/marker"
 	for _, node := range kubetest.Nodes {
@@ -217,17 +217,19 @@ func (l *lifecycle) keepRows(t *testing.T) {
 	awaitTrivet(t)
 	run(t, kubetest.Node2, "test", "-e", marker)
 
+	excluded := installation.kubectl(t, "get", "pod", "-l", nodeSelector, "--field-selector", "spec.nodeName="+kubetest.Node2, "-o", "name")
 	kubectl(t, "label", "node", kubetest.Node2, "trivet.dev/exclude=true")
-	wait.For(t, timeout, "the excluded node has no data", func() error { return checkNoUserData(t, kubetest.Node2) })
+	installation.kubectl(t, append([]string{"wait", "--for=delete", "--timeout", timeout.String()}, strings.Fields(excluded)...)...)
+	run(t, kubetest.Node2, "test", "-e", marker)
 	kubectl(t, "label", "node", kubetest.Node2, "trivet.dev/exclude-")
 	wait.For(t, timeout, "both nodes serve again", func() error { return checkBody(t.Context(), l.url, "laptop") })
 	awaitTrivet(t)
 	run(t, kubetest.Node1, "test", "-e", marker)
 }
 
-// nodeOnlyFile matches the entries of a state directory that describe only the node and the servers.
+// nodeOnlyFile matches the entries of a state directory that describe only the node and the servers, and the audit log.
 var nodeOnlyFile = regexp.MustCompile(
-	`^(credentials|addresses|known-\w+|sockets|\.probe|paused\.yaml|instances\.json|.*(lock|\.pid|\.addr|\.log))$`)
+	`^(credentials|addresses|known-\w+|sockets|\.probe|paused\.yaml|instances\.json|debug-audit\.jsonl|.*(lock|\.pid|\.addr|\.log))$`)
 
 func checkNoUserData(t *testing.T, node string) error {
 	if left := slices.DeleteFunc(strings.Fields(run(t, node, "ls", "-A", "/var/lib/trivet")), nodeOnlyFile.MatchString); len(left) > 0 {
@@ -238,11 +240,15 @@ func checkNoUserData(t *testing.T, node string) error {
 
 func (l *lifecycle) uninstall(t *testing.T) {
 	narrate(t, "\nUninstalling with an intercept, a replaced container and a module in place.\n$ helm uninstall trivet -n trivet")
+	const auditLog = "/var/lib/trivet/debug-audit.jsonl"
 	replaced := l.shop.deploySample(t, "replaced", 1)
 	l.alice.intercept(t, "replaced", "replaced", "-p", l.local.port, "--replace")
 	awaitBody(t, replaced, "laptop")
 	awaitTraceRemoved := l.startTrace(t)
 	objects := listBPFObjects(t)
+	for _, node := range kubetest.Nodes {
+		run(t, node, "touch", auditLog)
+	}
 
 	discardInstallation()
 	run(t, kubetest.Laptop, "helm", "uninstall", "trivet", "-n", kubetest.Namespace)
@@ -255,6 +261,7 @@ func (l *lifecycle) uninstall(t *testing.T) {
 	awaitCleanNodes(t)
 	for _, node := range kubetest.Nodes {
 		must(t, checkNoUserData(t, node))
+		run(t, node, "test", "-e", auditLog)
 	}
 	// The CA and the claims remain, and bind a new installation.
 	checkValues(t, "install", map[string]string{

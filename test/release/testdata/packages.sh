@@ -148,7 +148,10 @@ remove_deb() {
   not systemctl is-active trivet-server trivet-node
   prints application request
   ls -d /etc/trivet/server.yaml /var/lib/trivet-server/data
+  echo event >>/var/lib/trivet-node/state/debug-audit.jsonl
   dpkg --purge trivet
+  rm /var/lib/trivet-node/state/debug-audit.jsonl
+  rmdir /var/lib/trivet-node{/state,}
   not leftovers
 }
 

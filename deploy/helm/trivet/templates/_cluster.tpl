@@ -223,8 +223,9 @@ so the guide tells every user to label the namespace.
     {{- $resized := ne (include "trivet.quantity" $claim.spec.resources.requests.storage) (include "trivet.quantity" $storage.size) }}
     {{- $changed = or $resized (ne ($claim.spec.storageClassName | default "") $storage.className) }}
   {{- end }}
-  {{- if and $changed (or $bound $installed.status.readyReplicas) }}
-    {{- fail "server.storage cannot change once the servers have data; see \"Small clusters\" in docs/guides/install.md" }}
+  {{- /* Servers without claims hold their data in their pods, even while none is ready. */}}
+  {{- if and $changed (or $bound $installed.status.readyReplicas (not $claim)) }}
+    {{- fail "server.storage cannot change once the servers may have data; see \"Small clusters\" in docs/guides/install.md" }}
   {{- end }}
 {{- else if $other }}
   {{- fail (printf "server.storage would have no effect, because %s. Set those values, or see \"Small clusters\" in docs/guides/install.md" $other) }}

@@ -8,29 +8,40 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
-  {{- with (.Values.node.serviceAccount).annotations }}
-  annotations: {{ toJson . }}
-  {{- end }}
+  annotations: {{ merge (dict "helm.sh/resource-policy" "keep") ((.Values.node.serviceAccount).annotations | default dict) | toJson }}
 ---
-# A pod that ends asks whether trivet is leaving its node, and if so deletes the stored rows.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
+# A pod that ends deletes its node's stored rows if both this and the DaemonSet are gone. The account
+# and its role outlive "helm uninstall", so that the pod can still ask.
+apiVersion: v1
+kind: ConfigMap
 metadata:
-  name: trivet-node
+  name: trivet-installed
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: trivet-node
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
 rules:
-  - {apiGroups: [""], resources: [nodes], verbs: [get]}
   - {apiGroups: [""], resources: [namespaces], resourceNames: [{{ quote .Release.Namespace }}], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [trivet-installed], verbs: [get]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [trivet-node], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
+kind: RoleBinding
 metadata:
   name: trivet-node
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: trivet-node}
+  annotations: {helm.sh/resource-policy: keep}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: trivet-node}
 subjects:
   - {kind: ServiceAccount, name: trivet-node, namespace: {{ quote .Release.Namespace }}}
 {{- if not .Values.node.priorityClassName }}
