@@ -73,7 +73,8 @@ func removeAbandonedStates(states string, uid int, current string) {
 func removeExceptAuditLogs(dir string) {
 	entries, _ := os.ReadDir(dir)
 	for _, entry := range entries {
-		switch path := filepath.Join(dir, entry.Name()); {
+		path := filepath.Join(dir, entry.Name())
+		switch {
 		case entry.IsDir():
 			removeExceptAuditLogs(path)
 		case !strings.HasPrefix(entry.Name(), debug.AuditFile):
