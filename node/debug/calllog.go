@@ -87,7 +87,8 @@ func (l *CallLog) Write(r CallRecord) error {
 	if err != nil {
 		return fmt.Errorf("write audit log: %w", err)
 	}
-	l.logger.Info("debug call", "record", json.RawMessage(line))
+	l.logger.Info("debug call", "method", r.Method, "caller", r.Caller, "event", r.Event, "call", r.Call, "details", r.Details,
+		"code", r.Code, "reason", r.Reason, "message", r.Message, "duration", r.Duration)
 	line = append(line, '\n')
 	l.mu.Lock()
 	defer l.mu.Unlock()

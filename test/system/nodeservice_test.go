@@ -80,7 +80,7 @@ func TestNodeServicesSurviveRelayDeath(t *testing.T) {
 	if err := trace.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	logs.await(t, "debug call.*Trace")
+	logs.await(t, "debug call.*Trace.*event=end")
 	awaitOpenCalls(1)
 	c.MustRun(t, "admin", "identity", "deny", "debug/dora", "--reason", "left the team")
 	logs.wantExit(t, render.ExitDenied, "left the team")
