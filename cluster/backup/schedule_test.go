@@ -43,7 +43,8 @@ func TestNewClusterKeepsLastSnapshotOfOldOne(t *testing.T) {
 		if _, err := s.saveIfDue(t.Context(), start.Add(time.Duration(hour)*time.Hour)); err != nil {
 			t.Fatal(err)
 		}
-		if files, _ := List(dir); hour == 2 {
+		if hour == 2 {
+			files, _ := List(dir)
 			want = []string{files[len(files)-1].Path + keptSuffix}
 		}
 	}

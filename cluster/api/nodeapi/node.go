@@ -168,7 +168,7 @@ func (s *Service) catchUp(ctx context.Context, highest *nodev1.Fence) error {
 	meta := root.Meta()
 	if id := meta.GetClusterId(); highest.GetClusterId() != "" && id != "" && highest.GetClusterId() != id {
 		return errs.New(codes.FailedPrecondition, "FOREIGN_CLUSTER", "node belongs to cluster %q, not %q", highest.GetClusterId(), id).
-			WithHint("to move the node to this cluster, remove its state directory")
+			WithHint("to move the node to this cluster, stop it and remove desired-state.pb from its state directory")
 	}
 	if highest.GetRestoreEpoch() < meta.GetRestoreEpoch() {
 		// Revisions from before a restore are not comparable.

@@ -169,7 +169,7 @@ func TestExpiryEndsOpenStreamsUnlessRenewed(t *testing.T) {
 	f.openEcho(control)
 }
 
-// dialRaft returns an idle Raft connection. Without the preamble, it would time out.
+// dialRaft returns an idle Raft connection. Without a first request, it would time out.
 func (f *fixture) dialRaft(m *clustertest.Member, src *pki.Source) *tls.Conn {
 	f.t.Helper()
 	conn, err := tls.Dial("tcp", m.Address, pki.ClientConfig(src, pki.Policy{ALPN: []string{peers.ALPNRaft}}))
@@ -177,6 +177,10 @@ func (f *fixture) dialRaft(m *clustertest.Member, src *pki.Source) *tls.Conn {
 	f.t.Cleanup(func() { _ = conn.Close() })
 	_, err = io.WriteString(conn, m.Server.ID()+uuid.NewString())
 	f.wantReason("send the IDs of the target and the sender", err, "")
+	_, err = conn.Write([]byte{0, 0x80}) // an AppendEntries without fields
+	f.wantReason("send a request", err, "")
+	_, err = conn.Read(make([]byte, 4<<10))
+	f.wantReason("read its answer", err, "")
 	return conn
 }
 

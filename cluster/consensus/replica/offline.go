@@ -119,7 +119,8 @@ func Recover(dataDir string, r Recovery) (err error) {
 	// The server has not run since a recovery that may have been interrupted before it could say so.
 	isRepeated := done.Operator != nil && o.endsWith(done.Snapshot)
 	if r.Revoke || isRepeated || !keepsMajority(latest, conf) {
-		if p.Operator, err = r.chooseOperator(dataDir); err != nil {
+		p.Operator, err = r.chooseOperator(dataDir)
+		if err != nil {
 			return err
 		}
 	}

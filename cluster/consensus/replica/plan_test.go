@@ -35,7 +35,8 @@ func TestInterruptedRecovery(t *testing.T) {
 		if err == nil {
 			err = saveJSON(filepath.Join(dir, planFile), p)
 		}
-		if snapshot := filepath.Join(raftDir, "snapshots", p.Snapshot); err == nil && hasSnapshot {
+		if err == nil && hasSnapshot {
+			snapshot := filepath.Join(raftDir, "snapshots", p.Snapshot)
 			err = os.CopyFS(filepath.Join(dir, snapshot), os.DirFS(filepath.Join(recovered, snapshot)))
 		}
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/errs"
+	_ "trivet/test/kit/strict"
 )
 
 func TestWatchdogTimesOnlySilence(t *testing.T) {
