@@ -52,6 +52,12 @@ func cleanAddresses(addresses []string) (out []string) {
 	return out
 }
 
+// Origin returns the value of [OriginKey] for the cluster that the book's directory has recorded, or "".
+func (b *AddressBook) Origin() string {
+	cluster, _ := b.memory.load()
+	return cluster.Origin
+}
+
 func (b *AddressBook) list() []string {
 	if b == nil {
 		return nil

@@ -12,6 +12,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
+	"trivet/internal/rpc/serverpool"
 	"trivet/internal/timing/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -98,6 +99,23 @@ func (s *Servers) findAddress(ctx context.Context) (address string, ok bool) {
 	}
 	defer pool.Close()
 	return pool.Address(), true
+}
+
+// CheckCluster returns the error of other commands if they refuse the best server as one of a separate cluster.
+// The connections of s are to single servers, and so take any.
+func (s *Servers) CheckCluster(ctx context.Context) error {
+	origin := s.Best().Status.GetOrigin()
+	if origin == "" || !s.usesLearned() {
+		return nil
+	}
+	if known := serverpool.OpenAddressBook(s.cluster.Credentials).Origin(); known == "" || known == origin {
+		return nil
+	}
+	pool, err := client.Dial(ctx, s.cluster, client.Options{OutageTimeout: -1})
+	if err == nil {
+		pool.Close()
+	}
+	return err
 }
 
 // Close closes the connections.

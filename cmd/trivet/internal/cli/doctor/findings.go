@@ -81,6 +81,9 @@ func Diagnose(ctx context.Context, c client.Context, servers *cli.Servers) []Fin
 	defer cancel()
 	findings = append(findings, fetchFindings(ctx, best)...)
 	findings = reportSplit(findings, servers.List)
+	if err := servers.CheckCluster(ctx); err != nil {
+		findings = slices.Insert(findings, 0, describeError(c.Name, health.Split, err))
+	}
 	if k := c.Kubernetes; k != nil {
 		pointToPods(findings, k.ManagerNamespace)
 	}
@@ -99,7 +102,8 @@ func reportSplit(findings []Finding, servers []cli.Server) []Finding {
 	}
 	// The advice to add servers would be about the other clusters' servers.
 	findings = slices.DeleteFunc(findings, func(f Finding) bool { return f.Check == health.Split || f.Check == "tolerance" })
-	return append(findings, Finding{
+	// It comes first, because the other findings are about only one of the clusters.
+	return slices.Insert(findings, 0, Finding{
 		Kind: "cluster", Target: "cluster", Check: health.Split, Level: "critical", Message: clusters.String(), Hint: health.RepairSplit,
 	})
 }
