@@ -119,6 +119,7 @@ func (s *server) tick() {
 		return
 	}
 	if s.w.now-s.lastContact > s.timeout && !s.log.joining {
+		s.leader = nil // or s would go on refusing its vote for the sake of a silent leader
 		s.elect()
 	}
 }
