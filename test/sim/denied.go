@@ -42,7 +42,7 @@ func (o *operator) issue(role pki.Role, name string) credential {
 	id := pki.ID{Cluster: "sim", Role: role, Name: name}
 	leaf := &x509.Certificate{URIs: []*url.URL{id.URI()}, NotBefore: epoch.Add(o.w.now - pki.Skew).Truncate(time.Second)}
 	if o.rand.oneIn(2) {
-		leaf.Subject.SerialNumber = fmt.Sprint(o.awaitRest().machine.Root().Meta().GetDistrust().GetCutoff())
+		leaf.Subject.SerialNumber = fmt.Sprint(o.w.leaderOr(o.w.servers[0]).machine.Root().Meta().GetDistrust().GetCutoff())
 	}
 	return credential{id, leaf}
 }
@@ -85,11 +85,19 @@ func (o *operator) checkAdmitted(credentials ...credential) {
 
 func (o *operator) denySuspects() {
 	for _, c := range o.suspects {
-		deny := &commandv1.PutIdentity{Uri: c.id.String(), Denied: true}
-		o.propose(&commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: deny}})
+		o.submitDenial(c)
+	}
+	o.awaitWrites()
+	o.awaitRest()
+}
+
+// submitDenial starts the denial of c, which must hold from its acknowledgment on.
+func (o *operator) submitDenial(c credential) {
+	deny := &commandv1.PutIdentity{Uri: c.id.String(), Denied: true}
+	o.submit(&commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: deny}}, func(uint64) {
 		o.w.notef("%s is denied", c.id.String())
 		o.denied = append(o.denied, c)
-	}
+	})
 }
 
 // checkKeptOut lets every denied user try every server.

@@ -32,6 +32,14 @@
 //
 // After the faults, an operator restores snapshots, recovers from a lost quorum, replaces
 // servers and starts one from an old copy of its disk, while denied users try to get in.
+// It also lets a server catch up from a snapshot, moves the leadership, saves backups,
+// rotates keys and registers bundles.
+//
+// # Strikes
+//
+// Within each of these operations, the seed picks one of its messages or log writes. Right
+// after it, one server or all are killed, frozen or cut off, and later return in a random
+// order. The operator checks the cluster, and then repeats the operation.
 //
 // # Invariants
 //

@@ -138,6 +138,7 @@ func (g *gateway) proposeLocal(cmd *commandv1.Command, r reply) {
 		r(nil, err)
 		return
 	}
+	g.s.w.countMoment()
 	g.proposals = append(g.proposals, &pendingProposal{p, r})
 }
 
@@ -174,6 +175,20 @@ func (c *call) finish(res *commandv1.Result, err error) {
 		return
 	}
 	c.g.afterRevision(res.GetRevision(), func() { c.reply(res, nil) })
+}
+
+// read calls do once the local state has every write that was acknowledged before. It does not retry, and needs a leader.
+func (g *gateway) read(do func()) {
+	s, leader := g.s, g.s.leader
+	s.w.countMoment()
+	s.send(leader, 10*time.Millisecond, func() {
+		if !leader.isServing() {
+			return
+		}
+		s.w.countMoment()
+		revision := leader.machine.Root().Revision()
+		leader.send(s, 10*time.Millisecond, func() { g.afterRevision(revision, do) })
+	})
 }
 
 func (g *gateway) afterRevision(revision uint64, do func()) {

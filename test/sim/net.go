@@ -14,7 +14,10 @@ import (
 type cut [servers][servers]bool
 
 // canReach reports whether messages from a currently reach b.
-func (w *world) canReach(a, b *server) bool { return !w.cut[a.i][b.i] }
+func (w *world) canReach(a, b *server) bool { return !w.cut[a.i][b.i] && !a.isolated && !b.isolated }
+
+func (s *server) isolate()   { s.isolated = true }
+func (s *server) reconnect() { s.isolated = false }
 
 // send runs do on o, typically within usual. The message may be lost, duplicated or
 // reordered.

@@ -18,7 +18,7 @@ type Options struct {
 	// Chaos is the duration of the fault injection phase. Zero means 150 seconds.
 	Chaos time.Duration
 	// Faults limits the number of faults. Zero means no limit, and a negative value
-	// means no faults. See [Simulator.Shrink].
+	// means no faults. It does not limit the strikes. See [Simulator.Shrink].
 	Faults int
 	// Inject selects a deliberate bug.
 	Inject Bug
@@ -117,6 +117,8 @@ type Counts struct {
 	Touches, Expired, Intercepts, Away, Conflicts, Active, Batches, Resyncs, Moves        int
 	ActorCrashes, Escalations, Handovers, RolledOut, RolledBack                           int
 	Restores, Rebuilds, Replacements, Recoveries, OldCopies                               int
+	// Strikes counts the faults within each operation.
+	Strikes [numOperations]int
 }
 
 // Add adds o to c.
@@ -133,7 +135,7 @@ type count struct {
 }
 
 func (c *Counts) fields() []count {
-	return []count{
+	events := []count{
 		{"faults", &c.Faults},
 		{"elections", &c.Elections},
 		{"stale leaders", &c.StaleLeaders},
@@ -169,12 +171,22 @@ func (c *Counts) fields() []count {
 		{"recoveries", &c.Recoveries},
 		{"starts from an old copy", &c.OldCopies},
 	}
+	return append(events, c.strikeFields()...)
+}
+
+func (c *Counts) strikeFields() (fields []count) {
+	for op, name := range operationNames {
+		fields = append(fields, count{"strikes in " + name, &c.Strikes[op]})
+	}
+	return fields
 }
 
 // Missing returns the names of the counts that are zero.
-func (c *Counts) Missing() []string {
+func (c *Counts) Missing() []string { return findZeros(c.fields()) }
+
+func findZeros(fields []count) []string {
 	var out []string
-	for _, f := range c.fields() {
+	for _, f := range fields {
 		if *f.n == 0 {
 			out = append(out, f.name)
 		}

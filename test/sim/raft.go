@@ -13,6 +13,8 @@ import (
 const (
 	electionTimeout = 500 * time.Millisecond
 	leaderLease     = 250 * time.Millisecond
+	// maxTrailingEntries is the most entries that a log keeps behind a snapshot.
+	maxTrailingEntries = 3
 )
 
 // entry is a Raft log entry. The no-op that starts a term has no data.
@@ -156,6 +158,7 @@ func (s *server) elect() {
 		}
 	}
 	w.counts.Elections++
+	w.countMoment()
 	w.notef("%s is elected for term %d, with its log at entry %d", s.name, term+1, s.log.last())
 	s.isLeader, s.leader = true, s
 	s.match = [servers]uint64{}
@@ -203,6 +206,7 @@ func (s *server) append(b *replica.Batch) {
 		return
 	}
 	s.w.counts.Batches++
+	s.w.countMoment()
 	s.log.entries = append(s.log.entries, entry{term: s.log.term, data: b.Data, commands: b.Commands})
 	s.w.tracef("%s appends entry %d with %d commands", s.name, s.log.last(), b.Commands)
 	if s.w.Inject == AckEarly && s.w.faults.oneIn(4) {
@@ -217,10 +221,14 @@ func (s *server) append(b *replica.Batch) {
 
 func (s *server) replicateAll() {
 	for _, o := range s.w.servers {
-		if o != s {
-			term := s.log.term
-			s.send(o, 5*time.Millisecond, func() { s.replicate(o, term) })
+		if o == s {
+			continue
 		}
+		if o.alive && o.log.last() < s.log.base {
+			s.w.countMoment() // the message is a snapshot
+		}
+		term := s.log.term
+		s.send(o, 5*time.Millisecond, func() { s.replicate(o, term) })
 	}
 }
 
@@ -293,6 +301,9 @@ func (s *server) copyEntries(o *server) (uint64, bool) {
 	for i := matched + 1; i <= matched+n; i++ {
 		o.log.entries = append(o.log.entries, s.log.at(i))
 	}
+	if n > 0 {
+		s.w.countMoment()
+	}
 	return matched + n, true
 }
 
@@ -303,6 +314,7 @@ func (s *server) installSnapshot(o *server) (uint64, bool) {
 		return 0, false
 	}
 	s.w.counts.Installs++
+	s.w.countMoment()
 	s.w.tracef("%s installs a snapshot at entry %d, after applying %d", o.name, l.snapIndex, o.applied)
 	keeps := o.log.last() >= l.snapIndex && o.log.base <= l.snapIndex && o.log.termAt(l.snapIndex) == l.termAt(l.snapIndex)
 	if keeps {
@@ -331,9 +343,10 @@ func (s *server) advanceCommit() {
 	if n <= s.commit || s.log.termAt(n) != s.log.term {
 		return
 	}
-	for i := s.commit + 1; i <= n && !s.w.operating; i++ {
+	for i := s.commit + 1; i <= n && s.w.operator == nil; i++ {
 		s.w.history.commit(i, s.log.at(i))
 	}
+	s.w.countMoment()
 	s.commit = n
 	s.scheduleApply()
 }
@@ -359,6 +372,7 @@ func (s *server) applyNext() {
 	e := s.log.at(i)
 	results := s.apply(i, e)
 	s.applied = i
+	s.w.countMoment()
 	if len(s.pending) > 0 && s.pending[0].index == i {
 		b := s.pending[0].batch
 		s.pending = s.pending[1:]
@@ -381,6 +395,6 @@ func (s *server) takeSnapshot() {
 	}
 	s.w.counts.Snapshots++
 	s.log.snapshot, s.log.snapIndex = buf.Bytes(), s.applied
-	trail := uint64(s.w.faults.intN(4))
+	trail := uint64(s.w.faults.intN(maxTrailingEntries + 1))
 	s.log.compact(max(s.applied, trail) - trail)
 }

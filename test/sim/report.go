@@ -17,7 +17,7 @@ import (
 )
 
 // SearchFor tries fresh seeds for duration, and prints the progress and the verdict. It returns
-// an error if an invariant was broken.
+// an error if an invariant was broken, or if an operation was never struck.
 func SearchFor(ctx context.Context, o Options, duration time.Duration) error {
 	o.Seed = uint64(rand.Uint32())
 	fmt.Printf("Simulating three servers and their clients for %s, from seed %d.\n", duration, o.Seed)
@@ -29,6 +29,9 @@ func SearchFor(ctx context.Context, o Options, duration time.Duration) error {
 	fmt.Fprintln(os.Stderr)
 	if s.Failed != nil {
 		return reportFailure(*s.Failed, o.Inject)
+	}
+	if missing := findZeros(s.strikeFields()); len(missing) > 0 && ctx.Err() == nil {
+		return fmt.Errorf("%d seeds had no %s; search for longer", s.Runs, strings.Join(missing, ", and no "))
 	}
 	fmt.Printf("\nPASS: %s.\n\nThe runs had %s.\n\nThese invariants held throughout:\n  %s\n",
 		describeSearch(s), &s.Counts, strings.Join(Invariants, "\n  "))

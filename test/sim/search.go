@@ -23,6 +23,9 @@ var Invariants = []string{
 	"after all peers are killed, every session expires",
 	"no restore, recovery, replacement or old disk lets a denied user in",
 	"none of them loses an acknowledged write without saying so",
+	"after a strike within an operation, a quorum acknowledges a write within 5 s",
+	"a struck operation has happened on all servers or on none, and repeating it completes it",
+	"the cluster never goes on at a lower restore epoch than a server has shown",
 }
 
 // A Summary adds up the runs of a search.

@@ -41,6 +41,9 @@ type server struct {
 	buggyOneIn int
 	sickness   serverhealth.Facts
 
+	// isolated is set while a strike cuts the server off from all others.
+	isolated bool
+
 	alive, paused bool
 	boot          int
 	// waiting holds the events deferred during a pause.
@@ -206,7 +209,9 @@ func (s *server) apply(i uint64, e entry) []*commandv1.Result {
 		return nil
 	}
 	s.applyToShadow(i, e)
-	if !s.w.operating {
+	if o := s.w.operator; o != nil {
+		o.observe(s, decoded.Commands, results)
+	} else {
 		s.w.history.checkApplied(s, i, e.term, decoded.Commands, results, before, s.audit.Next())
 	}
 	return results
@@ -226,7 +231,7 @@ func (s *server) restore() {
 	}
 	s.applied = s.log.snapIndex
 	s.audit = s.machine.WatchFrom(s.machine.Root())
-	if !s.w.operating {
+	if s.w.operator == nil {
 		s.w.history.checkRestored(s)
 	}
 	s.notifyApplied()

@@ -3,6 +3,7 @@
 package sim_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,6 +26,9 @@ func TestManager(t *testing.T) {
 		t.Fatalf("%s\n%s\nTo replay it: make sim SEED=%d", r.Failure, strings.Join(r.Story, "\n"), r.Seed)
 	}
 	t.Logf("%d runs: %s", s.Runs, &s.Counts)
+	if slices.Max(s.Strikes[:]) == 0 {
+		t.Errorf("%d runs struck no operation", s.Runs)
+	}
 	if missing := s.Missing(); s.Runs >= enoughSeeds && len(missing) > 0 {
 		t.Errorf("%d runs never exercised: %s", s.Runs, strings.Join(missing, ", "))
 	}

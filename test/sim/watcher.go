@@ -31,7 +31,7 @@ type rowName struct {
 // step reads pending events, occasionally switching servers first.
 func (x *watcher) step() {
 	w := x.w
-	if w.operating {
+	if w.operator != nil {
 		return
 	}
 	w.after(w.behavior.between(10*time.Millisecond, 2*time.Second), x.step)

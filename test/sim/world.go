@@ -60,8 +60,8 @@ type world struct {
 	// stopped disables faults. quiet disables message loss and long delays.
 	stopped, quiet bool
 	cut            cut
-	// operating is set once an operator has begun to rewrite the history, which is then no longer checked.
-	operating bool
+	// operator is set once it has begun to rewrite the history, which is then no longer checked.
+	operator *operator
 	// witness, if not nil, has committed entries that the other servers have lost.
 	witness *server
 }

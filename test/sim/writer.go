@@ -33,7 +33,7 @@ func (w *world) write(s *server, cmd *commandv1.Command, r reply) {
 			return
 		}
 		finished = true
-		if err == nil && !w.operating {
+		if err == nil && w.operator == nil {
 			w.history.checkAck(cmd, res)
 		}
 		r(res, err)
