@@ -105,14 +105,13 @@ func (r *run) restoreRunning(ctx context.Context) error { return r.restoreAfter(
 
 // restoreNew restores on servers that have only the original keys.
 func (r *run) restoreNew(ctx context.Context) error {
-	// Until the restore, the new servers cannot tell the operator who repairs them from a denied one.
 	// The pause is for their certificates, which are dated in seconds.
-	err := r.restoreAfter(ctx, pause(time.Second), apply(r.destroyServer, r.servers...), excuse(operatorDenials, r.servers...),
+	err := r.restoreAfter(ctx, pause(time.Second), apply(r.destroyServer, r.servers...),
 		apply(r.startFresh, r.servers...), r.awaitServers, r.checkKeptOut)
 	if err != nil {
 		return err
 	}
-	return sequence(ctx, r.awaitRefusals, excuse(noDenials, r.servers...))
+	return r.awaitRefusals(ctx)
 }
 
 func (r *run) replaceLost(ctx context.Context) error {
@@ -146,7 +145,7 @@ func (r *run) returnDenied(ctx context.Context) error {
 	// Until the survivor has stored its revocation list, as it does when it stops, its own calls still reach them.
 	restart := steps(apply(r.shutDown, survivor), apply(r.startServer, survivor), r.awaitServers)
 	return sequence(ctx, r.writeKey, r.awaitStored, apply(r.killServer, lost...), r.recoversFrom(survivor), apply(deny, lost...),
-		r.denySuspects, restart, r.writeKey, excuse(allDenials, lost...), apply(r.startServer, lost...), r.awaitsExit(lost...),
+		r.denySuspects, restart, r.writeKey, excuse(lost...), apply(r.startServer, lost...), r.awaitsExit(lost...),
 		r.joinsServer(nil), r.joinsServer(nil))
 }
 
@@ -155,7 +154,7 @@ func (r *run) awaitsExit(dropped ...*server) action {
 	return func(ctx context.Context) error {
 		err := r.within(noticeTimeout, CheckProcesses, apply(checkExited, dropped...))(ctx)
 		// What they do meanwhile is the greater harm.
-		return errors.Join(sequence(ctx, excuse(noDenials, dropped...), r.checkRefusals), err)
+		return errors.Join(sequence(ctx, endExcuse(dropped...), r.checkRefusals), err)
 	}
 }
 
@@ -192,8 +191,8 @@ func (r *run) startOldCopy(ctx context.Context) error {
 	writeSome := func() action { return steps(slices.Repeat([]action{r.writeKey}, pick(r, 0, 1, manyWrites))...) }
 	return sequence(ctx, save, apply(r.killServer, lagging), r.awaitServers, writeSome(), r.writeKey, r.denySuspects, r.awaitStored,
 		apply(r.killServer, witness, copied), rollBack,
-		excuse(allDenials, others...), apply(r.startServer, others...), r.awaitServers, r.losing(writeSome()),
-		apply(r.startServer, witness), r.awaitLossReport, r.awaitRefusals, excuse(noDenials, others...), r.checkKeptOut,
+		excuse(others...), apply(r.startServer, others...), r.awaitServers, r.losing(writeSome()),
+		apply(r.startServer, witness), r.awaitLossReport, r.awaitRefusals, endExcuse(others...), r.checkKeptOut,
 		apply(r.shutDown, others...), r.recoversFrom(witness), r.joinsServer(nil), r.joinsServer(nil))
 }
 

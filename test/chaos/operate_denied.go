@@ -40,28 +40,19 @@ type denials struct {
 	deniedUsers []*suspect // guarded by the run's mutex
 }
 
-// An excusal says which denials a server cannot know of.
-type excusal int32
+// excuse returns an action after which the servers need not enforce denials, because they cannot know of them.
+func excuse(servers ...*server) action { return setExcused(true, servers) }
 
-const (
-	noDenials excusal = iota
-	operatorDenials
-	allDenials
-)
+// endExcuse returns an action that undoes excuse.
+func endExcuse(servers ...*server) action { return setExcused(false, servers) }
 
-// excuse returns an action that sets the denials which servers need not enforce.
-func excuse(e excusal, servers ...*server) action {
+func setExcused(excused bool, servers []*server) action {
 	return func(context.Context) error {
 		for _, s := range servers {
-			s.excused.Store(int32(e))
+			s.excused.Store(excused)
 		}
 		return nil
 	}
-}
-
-func (s *server) isExcused(u *suspect) bool {
-	e := excusal(s.excused.Load())
-	return e == allDenials || (e == operatorDenials && u.role == pki.RoleOperator)
 }
 
 // addSuspects adds a developer who has logged in, and a developer and an operator with certificates from "ca init".
@@ -164,11 +155,11 @@ func (r *run) attempt(ctx context.Context, u *suspect) error {
 	started := slices.Clone(r.started)
 	r.mu.Unlock()
 	for _, s := range started {
-		if !s.Running() || s.isExcused(u) {
+		if !s.Running() || s.excused.Load() {
 			continue
 		}
 		// The server may have been restarted with an excuse meanwhile.
-		if r.listAs(ctx, u, s.Config.Advertise) == nil && !s.isExcused(u) {
+		if r.listAs(ctx, u, s.Config.Advertise) == nil && !s.excused.Load() {
 			return &Violation{CheckDenial, fmt.Sprintf("%s listed the workloads for %s", s.Name, u.name)}
 		}
 		r.count(string(CheckDenial), 1)
@@ -199,7 +190,7 @@ func (r *run) checkRefusals(ctx context.Context) error {
 func (r *run) checkKeptOut(ctx context.Context) error {
 	err := r.checkRefusals(ctx)
 	for _, u := range r.suspects {
-		if err != nil || slices.ContainsFunc(r.servers, func(s *server) bool { return s.isExcused(u) }) {
+		if err != nil || slices.ContainsFunc(r.servers, func(s *server) bool { return s.excused.Load() }) {
 			continue
 		}
 		if out := r.runAs(ctx, u.user, "list", "--server", r.servers[0].Config.Advertise); out.code == 0 {

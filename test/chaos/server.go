@@ -39,8 +39,8 @@ type server struct {
 	mayExit bool
 	// kills has the times at which the server was killed.
 	kills []time.Time
-	// excused is an excusal.
-	excused atomic.Int32
+	// excused is set while the server cannot know of the latest denials.
+	excused atomic.Bool
 }
 
 // startCluster creates the network and starts the servers.
