@@ -90,8 +90,8 @@ deps: ## List and install the Debian packages for test-e2e and gen (needs root)
 test-e2e: trivet-strict ## Run the tests that need root, other programs or the race detector; takes PKG too
 	go run ./test/kit/report -allow .ci/skips.allow -slowest 20 bash .ci/e2e $(PKG)
 
-proof: trivet-strict ## Run the long failure tests in docs/design/proofs.md; PARTS="siege soak" selects some (needs root)
-	bash .ci/proof $(PARTS)
+proof: trivet-strict ## Run the long failure tests in docs/design/proofs.md; PARTS="siege soak" selects some; takes STRIKES (needs root)
+	$(if $(STRIKES),TRIVET_STRIKES=$(STRIKES) )bash .ci/proof $(PARTS)
 
 fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
 	bash .ci/fuzz
@@ -104,10 +104,11 @@ stress: ## Search for flaky tests by repeating those of "make test" for hours; t
 	@go run ./test/kit/stress $(call option,count,COUNT) $(call option,on,ON) $(call option,run,RUN) $(call option,seed,SEED) $(PKG)
 
 # Faults and planted bugs belong to one suite.
-SUITES = $(if $(FAULTS)$(PLANT),raft,operate raft)
-chaos: build trivet-chaos ## Restore and recover servers; then crash actors, block logs, and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SUITES, SEED, FAULTS, DURATION, PLANT
-	@$(foreach suite,$(SUITES),bin/trivet-bench chaos $(suite) --trivet bin/trivet-chaos \
-		$(if $(filter raft,$(suite)),--report bin/chaos.html) $(RUN_OPTIONS) $(call option,faults,FAULTS) &&) true
+SUITES = $(if $(FAULTS)$(PLANT),raft,operate strike raft)
+STRIKE_OPTIONS = $(call option,seed,SEED) $(call option,strikes,STRIKES)
+chaos: build trivet-chaos ## Restore and recover servers, and strike inside such operations; then crash actors, block logs, and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SUITES, SEED, FAULTS, DURATION, STRIKES, PLANT
+	@$(foreach suite,$(SUITES),bin/trivet-bench chaos $(suite) --trivet bin/trivet-chaos $(call option,faults,FAULTS) \
+		$(if $(filter raft,$(suite)),--report bin/chaos.html) $(if $(filter strike,$(suite)),$(STRIKE_OPTIONS),$(RUN_OPTIONS)) &&) true
 
 sim: build ## Simulate the manager under faults and repairs for a minute; SEED replays one run; takes DURATION, PLANT
 	@bin/trivet-bench sim $(RUN_OPTIONS)

@@ -37,6 +37,13 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 		Long: "Perform the procedures of the upgrade guide on three servers, and start one from an old\n" +
 			"copy of its data. Fail if a denied user gets in, or if an acknowledged write is gone and\n" +
 			"nothing says so.",
+	}), newSuiteCommand(output, exe, chaos.Strike, 0, &cobra.Command{
+		Use: "strike", Short: "Kill, freeze or cut off servers and commands in the middle of an operation",
+		Long: "Perform one operation after another, and strike each at a moment that a seed selects from\n" +
+			"its packets and file changes. Fail if a quorum takes no write for 5 s, an acknowledged write\n" +
+			"is gone, the node or a user is locked out, or repeating the command does not complete it.\n\n" +
+			"Each strike has the seed after that of the previous one. After a failure, the run goes on\n" +
+			"with a new cluster. Without root, victims are only killed or frozen.",
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
 		Use: "soak", Short: "Check that no process leaks resources under churn",
 	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{
@@ -50,9 +57,15 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 
 // newSuiteCommand makes cmd run suite.
 func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Duration, cmd *cobra.Command) *cobra.Command {
-	o := chaos.Options{Suite: suite, Progress: os.Stderr, Brief: slices.Contains([]*chaos.Suite{chaos.Raft, chaos.Operate}, suite)}
+	isBrief := slices.Contains([]*chaos.Suite{chaos.Raft, chaos.Operate, chaos.Strike}, suite)
+	o := chaos.Options{Suite: suite, Progress: os.Stderr, Brief: isBrief}
 	f := cmd.Flags()
-	f.DurationVar(&o.Duration, "duration", duration, "Minimum duration of the run")
+	if suite == chaos.Strike {
+		f.IntVar(&o.Strikes, "strikes", 4, "Number of strikes, which take the operations in turn")
+		f.IntVar(&o.Clusters, "clusters", 4, "Number of clusters to strike at the same time")
+	} else {
+		f.DurationVar(&o.Duration, "duration", duration, "Minimum duration of the run")
+	}
 	f.Uint64Var(&o.Seed, "seed", 0, "Seed that selects the faults; set it to repeat an earlier run (default: random)")
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep artifacts in (default: temporary, kept on failure)")
 	if len(suite.Faults()) > 1 {

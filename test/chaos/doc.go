@@ -15,6 +15,9 @@
 //   - [Operate] restores, recovers and replaces the servers with the documented commands.
 //     No denied user may get in, and no acknowledged write may be gone unless a command or
 //     doctor says so.
+//   - [Strike] kills, freezes or cuts off servers and commands in the middle of an operation,
+//     at a moment taken from its packets and file changes. Each strike has a seed of its own,
+//     several clusters share the strikes, and a violation ends only its cluster.
 //   - [System] adds two nodes, their pods, PostgreSQL and several laptops, and acts only
 //     through CLI commands. A fault updates a model of the desired state and names the
 //     connections that it may break. The kernel, the traffic, PostgreSQL and the CLI's
@@ -27,7 +30,7 @@
 //
 // [Result.Page] draws a run of [Raft]. Package planted shows that the checks can fail.
 //
-// Without root, only [Operate] and the faults of [Raft] that leave the network alone can run.
+// Without root, only [Operate] and the faults of [Raft] and [Strike] that leave the network alone can run.
 //
 // Runs share no names, ports or namespaces, so several can proceed at the
 // same time, and the checks allow for a busy machine. If a run is killed, only its mounts

@@ -50,6 +50,8 @@ type Suite struct {
 	serverDisk int
 	// poll paces the probes of await.
 	poll retry.Backoff
+	// timeout, if not zero, replaces awaitTimeout.
+	timeout time.Duration
 	// minPause and maxPause bound the undisturbed time after each recovery.
 	minPause, maxPause time.Duration
 	// minSteps, if not zero, is the number of faults before which a run does not end.
@@ -126,13 +128,21 @@ type Options struct {
 	Progress io.Writer
 	// Brief keeps the actions within a fault out of Progress.
 	Brief bool
+
+	// Strikes is the number of strikes of [Strike], which ignores Duration. Clusters share them, and run at the same time.
+	Strikes, Clusters int
+	// MaxOutage is the time for which a quorum may take no write after a strike. The default is 5 s.
+	MaxOutage time.Duration
 }
 
 func (o *Options) validate() error {
 	if o.Suite == nil || (o.Exe == "" && o.Plant == "") {
 		return errors.New("a suite and a trivet binary are required")
 	}
-	if o.Duration <= 0 {
+	if o.Suite == Strike && min(o.Strikes, o.Clusters) <= 0 {
+		return errors.New("the numbers of strikes and clusters must be positive")
+	}
+	if o.Suite != Strike && o.Duration <= 0 {
 		return errors.New("the duration must be positive")
 	}
 	for _, name := range o.Faults {

@@ -190,20 +190,27 @@ func (r *Result) Text(w io.Writer, command string) {
 	if command != "" {
 		fmt.Fprintf(w, "To repeat the run: %s\n", command)
 	}
-	for _, table := range [][][]figure.Cell{r.tabulateChecks(), r.tabulateSteps()} {
-		fmt.Fprintln(w)
-		columns := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-		for _, row := range table {
-			for _, cell := range row[:len(row)-1] {
-				fmt.Fprint(columns, cell.Text, "\t")
-			}
-			fmt.Fprintf(columns, "%.200s\n", row[len(row)-1].Text)
-		}
-		_ = columns.Flush() // like the other writes to w
+	printTable(w, r.tabulateChecks())
+	if len(r.Strikes) > 0 {
+		printStrikes(w, r.Strikes)
+	} else {
+		printTable(w, r.tabulateSteps())
 	}
 	printGrowth(w, r.Growth)
 	printPeaks(w, r.Peaks)
 	fmt.Fprintf(w, "\n%s\n", strings.Join(slices.Concat(r.describeLoad(), r.describeSkipped(), r.listNotes()), "\n"))
+}
+
+func printTable(w io.Writer, table [][]figure.Cell) {
+	fmt.Fprintln(w)
+	columns := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	for _, row := range table {
+		for _, cell := range row[:len(row)-1] {
+			fmt.Fprint(columns, cell.Text, "\t")
+		}
+		fmt.Fprintf(columns, "%.200s\n", row[len(row)-1].Text)
+	}
+	_ = columns.Flush() // like the other writes to w
 }
 
 // Page returns the report with its timeline. command repeats the run.

@@ -84,6 +84,8 @@ type Result struct {
 	// Denials holds the time from the start of each "identity deny" until all nodes were seen
 	// to enforce it.
 	Denials []time.Duration `json:"denialsNs,omitempty"`
+	// Strikes is set by [Strike].
+	Strikes []StrikeResult `json:"strikes,omitempty"`
 	// Growth is set by [Soak].
 	Growth []Growth `json:"growth,omitempty"`
 	// Peaks is set by [Siege].

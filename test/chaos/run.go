@@ -61,6 +61,7 @@ type run struct {
 	raftClients
 	installation
 	siege
+	striking
 	attackers attackNetwork
 
 	mu     sync.Mutex
@@ -100,26 +101,42 @@ func Execute(ctx context.Context, o Options) (*Result, error) {
 	if err := o.setDefaults(); err != nil {
 		return nil, err
 	}
-	r := &run{
-		Options: o, rootless: unsupported != nil, start: time.Now(), serials: map[string]int{},
-		cluster: &launch.Cluster{Exe: o.Exe, Dir: o.Dir, Defaults: o.Suite.server},
-		result:  Result{Start: time.Now(), Seed: o.Seed, Dir: o.Dir, Skipped: skipped, Step: "start", Counts: map[string]int{}},
+	var res *Result
+	if o.Suite == Strike {
+		res, err = executeCampaign(ctx, o, kinds, unsupported != nil)
+	} else {
+		r := newRun(o, unsupported != nil)
+		r.result.Skipped = skipped
+		r.freezesDisks = slices.ContainsFunc(kinds, func(k faultKind) bool { return k.freezesDisk })
+		res, err = &r.result, r.execute(ctx, func(ctx context.Context) error { return r.injectFaults(ctx, kinds) })
 	}
-	r.freezesDisks = slices.ContainsFunc(kinds, func(k faultKind) bool { return k.freezesDisk })
-	err = r.perform(ctx, kinds)
+	if err == nil && temporary && res.Passed() {
+		err = os.RemoveAll(o.Dir)
+	}
+	return res, err
+}
+
+func newRun(o Options, rootless bool) *run {
+	return &run{
+		Options: o, rootless: rootless, start: time.Now(), serials: map[string]int{},
+		cluster: &launch.Cluster{Exe: o.Exe, Dir: o.Dir, Defaults: o.Suite.server},
+		result:  Result{Start: time.Now(), Seed: o.Seed, Dir: o.Dir, Step: "start", Counts: map[string]int{}},
+	}
+}
+
+// execute performs the run, cleans up and saves the result.
+func (r *run) execute(ctx context.Context, injectFaults action) error {
+	err := r.perform(ctx, injectFaults)
 	for _, cleanup := range slices.Backward(r.cleanups) {
 		err = errors.Join(err, cleanup())
 	}
 	if err := errors.Join(err, r.saveJSON("result.json", &r.result)); err != nil {
-		return &r.result, fmt.Errorf("seed %d, directory %s: %w", o.Seed, o.Dir, err)
+		return fmt.Errorf("seed %d, directory %s: %w", r.Seed, r.Dir, err)
 	}
-	if temporary && r.result.Passed() {
-		err = os.RemoveAll(o.Dir)
-	}
-	return &r.result, err
+	return nil
 }
 
-func (r *run) perform(ctx context.Context, kinds []faultKind) error {
+func (r *run) perform(ctx context.Context, injectFaults action) error {
 	log, err := os.Create(r.cluster.Path("run.log"))
 	if err != nil {
 		return err
@@ -133,7 +150,6 @@ func (r *run) perform(ctx context.Context, kinds []faultKind) error {
 	r.announce("starting %d servers and their load (seed %d, logs in %s)", numServers, r.Seed, r.Dir)
 
 	r.background, r.abort = context.WithCancelCause(ctx)
-	injectFaults := func(ctx context.Context) error { return r.injectFaults(ctx, kinds) }
 	err = sequence(r.background, r.startCluster, r.bind(r.Suite.start), injectFaults)
 	err = cmp.Or(context.Cause(r.background), err)
 	r.result.Elapsed = time.Since(r.start)
@@ -209,12 +225,17 @@ func (r *run) injectFaults(ctx context.Context, kinds []faultKind) error {
 		r.stepStart, r.rnd = time.Now(), rand.New(rand.NewPCG(r.Seed, uint64(n)))
 		r.result.Step = fmt.Sprintf("#%d %s", n, k.name)
 		if err := r.runStep(ctx, n, k); err != nil {
-			violation := &Violation{CheckFault, err.Error()}
-			errors.As(err, &violation) // prefer a more specific check
-			return violation
+			return toViolation(err)
 		}
 	}
 	return nil
+}
+
+// toViolation blames the fault itself, unless err names a more specific check.
+func toViolation(err error) *Violation {
+	violation := &Violation{CheckFault, err.Error()}
+	errors.As(err, &violation)
+	return violation
 }
 
 func (r *run) runStep(ctx context.Context, n int, k faultKind) error {
@@ -331,7 +352,7 @@ func (r *run) pollWithin(ctx context.Context, limit time.Duration, check Check, 
 }
 
 func (r *run) eventually(check Check, probe action) action {
-	return r.within(awaitTimeout, check, probe)
+	return r.within(cmp.Or(r.Suite.timeout, awaitTimeout), check, probe)
 }
 
 func (r *run) await(ctx context.Context, check Check, probe action) error {

@@ -63,7 +63,7 @@ func TestWrongDataIsNeverPermitted(t *testing.T) {
 }
 
 func TestEmptyRunFails(t *testing.T) {
-	for _, suite := range []*Suite{Raft, Operate, System, Soak, Siege} {
+	for _, suite := range []*Suite{Raft, Operate, Strike, System, Soak, Siege} {
 		if err := (&Result{Steps: make([]Step, 1)}).checkCoverage(suite.required); err == nil {
 			t.Error("a run without load passed")
 		}

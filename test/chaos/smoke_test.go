@@ -43,6 +43,11 @@ func TestOperate(t *testing.T) {
 	mustPass(t, chaos.Options{Suite: chaos.Operate, Duration: time.Second})
 }
 
+// TestStrike strikes a snapshot's transfer and a restore. The bound of an outage allows for a busy machine.
+func TestStrike(t *testing.T) {
+	mustPass(t, chaos.Options{Suite: chaos.Strike, Strikes: 2, Clusters: 2, Faults: []string{"snapshot", "restore"}, MaxOutage: 30 * time.Second})
+}
+
 // TestSystem is a one-minute run of the whole system, with a lasting fault of a server, a
 // node and a client.
 func TestSystem(t *testing.T) {

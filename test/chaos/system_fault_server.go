@@ -43,30 +43,36 @@ func (r *run) discardServer(old *server) error {
 
 // joinServer enrolls and admits a new server, in place of old if that is not nil.
 func (r *run) joinServer(ctx context.Context, old *server) error {
-	s, err := r.newServer()
+	s, args, err := r.prepareJoin(ctx, old)
 	if err != nil {
 		return err
 	}
-	s.Config.Join = r.serverAddresses()
+	return sequence(ctx, apply(r.startServer, s), r.eventually(CheckCommands, s.checkListening), r.command(args...), r.awaitServers)
+}
+
+// prepareJoin returns a new member that has a token and is not started, and the command that admits it.
+func (r *run) prepareJoin(ctx context.Context, old *server) (s *server, args []string, err error) {
+	s, err = r.newServer()
+	if err != nil {
+		return nil, nil, err
+	}
 	token, err := r.createToken(ctx, "server", s.Name)
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	file := r.cluster.Path(s.Name + ".token")
-	s.Config.Token = "@" + file
-	if err := errors.Join(os.WriteFile(file, []byte(token), 0o600), r.startServer(s)); err != nil {
-		return err
-	}
-	args := []string{"admin", "server", "add", s.Config.Advertise}
+	s.Config.Join, s.Config.Token, s.down = r.serverAddresses(), "@"+file, true
+	args = []string{"admin", "server", "add", s.Config.Advertise}
 	if old != nil {
 		args = append(args, "--replaces", old.Name)
 	}
 	r.servers = append(r.others(old), s)
-	listens := func(ctx context.Context) error {
-		_, err := devtest.Metric(ctx, s.Process, "trivet_build_info")
-		return err
-	}
-	return sequence(ctx, r.eventually(CheckCommands, listens), r.command(args...), r.awaitServers)
+	return s, args, os.WriteFile(file, []byte(token), 0o600)
+}
+
+func (s *server) checkListening(ctx context.Context) error {
+	_, err := devtest.Metric(ctx, s.Process, "trivet_build_info")
+	return err
 }
 
 // joinsServer returns an action that calls joinServer.

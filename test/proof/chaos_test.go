@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -25,6 +26,8 @@ const (
 	chaosDurationEnv = "TRIVET_CHAOS_DURATION"
 	siegeDuration    = 10 * time.Minute
 	soakDuration     = 30 * time.Minute
+	// strikesEnv overrides the number of strikes in TestStrikes.
+	strikesEnv = "TRIVET_STRIKES"
 	// detectTimeout bounds the search for one planted bug.
 	detectTimeout = 2 * time.Minute
 	// detectRunDuration is the length of one attempt. The checkers run at its end.
@@ -75,6 +78,15 @@ func durationOr(t *testing.T, d time.Duration) time.Duration {
 		t.Fatalf("%s: %v", chaosDurationEnv, err)
 	}
 	return d
+}
+
+// TestStrikes fails servers and commands in the middle of every operation.
+func TestStrikes(t *testing.T) {
+	strikes, err := strconv.Atoi(cmp.Or(os.Getenv(strikesEnv), "200"))
+	if err != nil {
+		t.Fatalf("%s: %v", strikesEnv, err)
+	}
+	mustPass(t, chaos.Options{Suite: chaos.Strike, Strikes: strikes, Clusters: 4, Brief: true})
 }
 
 // TestSiege lets callers without a grant attack every listener of an installation with the chart's defaults.

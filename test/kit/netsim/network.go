@@ -56,6 +56,8 @@ type Network struct {
 	stop  chan struct{}
 	wg    sync.WaitGroup
 	stray atomic.Uint64
+	// observer is set by Observe.
+	observer atomic.Pointer[func(Pair, int)]
 
 	mu     sync.RWMutex
 	hosts  []*Host        // guarded by mu
@@ -118,6 +120,11 @@ func (n *Network) addPath(from, to *Host) {
 	p := &path{
 		out: to.tun, maxBytes: n.opts.Queue, wake: make(chan struct{}, 1), stop: n.stop,
 		rnd: rand.New(rand.NewPCG(n.opts.Seed, uint64(len(n.paths)))),
+		delivered: func(size int) {
+			if f := n.observer.Load(); f != nil {
+				(*f)(Pair{from.Name, to.Name}, size)
+			}
+		},
 	}
 	p.rule.Store(new(Rule))
 	n.paths[Pair{from.Name, to.Name}] = p
@@ -176,6 +183,13 @@ func (n *Network) Counters() map[Pair]Counters {
 		out[pair] = p.counters()
 	}
 	return out
+}
+
+// Observe calls f with the size in bytes of each delivered packet, in place of any earlier observer.
+// The calls are concurrent and hold up the traffic. Some may still be made after stop has returned.
+func (n *Network) Observe(f func(link Pair, size int)) (stop func()) {
+	n.observer.Store(&f)
+	return func() { n.observer.CompareAndSwap(&f, nil) }
 }
 
 // Stray returns the number of unroutable packets: broadcasts, non-IPv4 packets and

@@ -20,6 +20,8 @@ type path struct {
 	wake     chan struct{}
 	stop     chan struct{}
 	rnd      *rand.Rand // used only by forward
+	// delivered is called after each packet that has reached its host.
+	delivered func(size int)
 
 	mu      sync.Mutex
 	waiting []queuedPacket // guarded by mu; ordered by due time
@@ -168,4 +170,5 @@ func (p *path) send(packet []byte) {
 	}
 	p.packets.Add(1)
 	p.octets.Add(uint64(len(packet)))
+	p.delivered(len(packet))
 }
