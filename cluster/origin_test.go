@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/cluster"
 	"trivet/cluster/backup"
 	"trivet/internal/auth/pki"
@@ -156,5 +158,38 @@ func TestNewServersAdmitEarlierOperatorsOnlyToRestore(t *testing.T) {
 	must(t, write(olga))
 	if err := write(mallory); !errtest.Is(err, "IDENTITY_DENIED: deny-list") {
 		t.Errorf("the denied operator writes after the restore: %v", err)
+	}
+}
+
+func TestCallThatPrecedesTheFirstLeaderIsJudgedToo(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3, nil)
+	id := pki.ID{Cluster: "test", Role: pki.RoleOperator, Name: "mallory"}
+	creds, err := c.CA.Issue(pki.Template{ID: id, TTL: time.Hour, Cutoff: new(int64(1))}, time.Now())
+	must(t, err)
+	for _, m := range c.Servers {
+		c.Stop(m)
+		must(t, os.RemoveAll(m.DataDir))
+	}
+	c.Restart(c.Servers[0])
+	op := operatorsvc.NewOperatorClient(c.ConnWith(c.Servers[0], pki.NewSource(creds)))
+	ctx, outcome := testContext(t), make(chan error)
+	go func() {
+		for {
+			_, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k"})
+			if errs.Code(err) != codes.Unavailable {
+				outcome <- err
+				return
+			}
+		}
+	}()
+	c.Restart(c.Servers[1])
+	c.Restart(c.Servers[2])
+	err = <-outcome
+	if !errtest.Is(err, "PERMISSION_DENIED: the servers are newer than your certificate") {
+		t.Errorf("an earlier operator writes while the servers start: %v", err)
+	}
+	if errs.From(err).Meta[errs.KeyNoPolicies] == "" {
+		t.Errorf("a running intercept would end with %v, and not wait for the restore", err)
 	}
 }

@@ -16,12 +16,14 @@ import (
 
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/auth/roles"
+	"trivet/cluster/consensus/engine"
 	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/health"
 	"trivet/internal/timing/tick"
+	"trivet/proto/trivet/carrier/v1/carriersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -149,17 +151,44 @@ var repairMethods = []string{
 	operatorsvc.Operator_RestoreSnapshot_FullMethodName,
 }
 
+// outageMethods are the calls with which an operator looks into a server, or reaches a node, while there is no leader.
+var outageMethods = []string{
+	operatorsvc.Operator_ProfileProcess_FullMethodName,
+	operatorsvc.Operator_Digest_FullMethodName,
+	carriersvc.Carriers_OfferService_FullMethodName,
+}
+
 // admitOperator returns an error if new servers admit the caller only to restore them, and method is for something else.
 func (s *Server) admitOperator(ctx context.Context, method string) error {
 	caller := roles.Caller(ctx)
-	if caller.Role != pki.RoleOperator || !identity.MayOnlyRestore(s.machine.Root(), caller, roles.Certificate(ctx)) {
+	matches := func(prefix string) bool { return strings.HasPrefix(method, prefix) }
+	if caller.Role != pki.RoleOperator || slices.ContainsFunc(repairMethods, matches) {
 		return nil
 	}
-	if slices.ContainsFunc(repairMethods, func(prefix string) bool { return strings.HasPrefix(method, prefix) }) {
+	if !slices.ContainsFunc(outageMethods, matches) {
+		if err := s.awaitFounding(ctx); err != nil {
+			return err
+		}
+	}
+	if !identity.MayOnlyRestore(s.machine.Root(), caller, roles.Certificate(ctx)) {
 		return nil
 	}
+	// New servers have no policies, and a running command waits for those.
 	return errs.Errorf(codes.PermissionDenied, "the servers are newer than your certificate, and cannot know whether %s was denied", caller).
-		WithHint("%s", foundingHint)
+		WithHint("%s", foundingHint).WithMeta(errs.KeyNoPolicies, "true")
+}
+
+// awaitFounding waits for the cluster's first command, which says whom it admits. Otherwise a call that
+// arrived earlier would be admitted, and would take effect once there is a leader.
+func (s *Server) awaitFounding(ctx context.Context) error {
+	if s.machine.Root().Meta().GetClusterId() != "" {
+		return nil
+	}
+	root, err := s.engine.Read(ctx, engine.Linearizable, 0)
+	if err == nil && root.Meta().GetClusterId() == "" {
+		return errs.Errorf(codes.Unavailable, "the cluster is still being initialized")
+	}
+	return err
 }
 
 // checkRecovered returns an error from a recovery until it has revoked the users' certificates.

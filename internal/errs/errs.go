@@ -235,5 +235,5 @@ func Reason(err error) string {
 	return From(err).Reason
 }
 
-// KeyNoPolicies is set in the Meta of a denial if the cluster has no policies at all.
+// KeyNoPolicies is set in the Meta of a denial if the cluster has no policies at all, as before a restore.
 const KeyNoPolicies = "noPolicies"
