@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"trivet/cluster/consensus/peers"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -86,6 +88,56 @@ func TestLeaderDiesWhileItSendsASnapshot(t *testing.T) {
 		_, err := op.PutConfig(t.Context(), &operatorv1.PutConfigRequest{Key: "k"})
 		return err
 	})
+}
+
+// A deadEnd is a connection whose peer loses its power once isDead is set. It then takes everything, and sends nothing.
+type deadEnd struct {
+	net.Conn
+	isDead *atomic.Bool
+}
+
+func (c deadEnd) Write(p []byte) (int, error) {
+	if c.isDead.Load() {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+func (c deadEnd) Read(p []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(p)
+		if err != nil || !c.isDead.Load() {
+			return n, err
+		}
+	}
+}
+
+func TestServerDiesDuringUpload(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1, nil)
+	var isDead atomic.Bool
+	pool, err := serverpool.New(serverpool.Config{
+		Servers: []string{c.Leader().Address}, Credentials: serverpool.MutualTLS(c.Source(pki.RoleOperator, "op")),
+		Dialer: dialer.Func(func(ctx context.Context, address string) (net.Conn, error) {
+			conn, err := dialer.TCP{}.Dial(ctx, address)
+			return deadEnd{conn, &isDead}, err
+		}),
+	})
+	must(t, err)
+	defer pool.Close()
+	stream, err := operatorsvc.NewOperatorClient(pool).RestoreSnapshot(testContext(t))
+	must(t, err)
+	isDead.Store(true)
+	// The slowest link would need a minute for the window that this fills.
+	go func() {
+		for stream.Send(&operatorv1.SnapshotChunk{Data: make([]byte, 256<<10)}) == nil {
+		}
+	}()
+	select {
+	case <-stream.Context().Done():
+	case <-time.After(clustertest.Timeout):
+		t.Error("the client still waits for its server")
+	}
 }
 
 // connectWithMemory connects as one process of a client that keeps what it learns in dir.

@@ -121,18 +121,19 @@ func (h *memberHealth) Check(ctx context.Context, req *healthpb.HealthCheckReque
 	return &healthpb.HealthCheckResponse{Status: s.status}, grpc.SetHeader(ctx, s.fullHeader())
 }
 
-// Watch implements [healthpb.HealthServer], and adds [serverpool.HeartbeatService] for nodes.
+// Watch implements [healthpb.HealthServer], and adds [serverpool.HeartbeatService].
 func (h *memberHealth) Watch(req *healthpb.HealthCheckRequest, stream healthpb.Health_WatchServer) error {
 	ctx := stream.Context()
-	if req.GetService() == serverpool.HeartbeatService && roles.Caller(ctx).Role == pki.RoleNode {
+	wantsHeartbeats := req.GetService() == serverpool.HeartbeatService
+	if wantsHeartbeats && roles.Caller(ctx).Role == pki.RoleNode {
 		return h.sendHeartbeats(stream)
 	}
 	for sent := healthpb.HealthCheckResponse_UNKNOWN; ; {
 		status := healthpb.HealthCheckResponse_SERVICE_UNKNOWN
-		if h.isKnown(req.GetService()) {
+		if wantsHeartbeats || h.isKnown(req.GetService()) {
 			status = h.readRecent().status
 		}
-		if status != sent {
+		if wantsHeartbeats || status != sent {
 			if err := stream.Send(&healthpb.HealthCheckResponse{Status: status}); err != nil {
 				return err
 			}

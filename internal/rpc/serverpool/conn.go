@@ -46,6 +46,8 @@ type Conn struct {
 	serving   atomic.Bool         // result of the last health check
 	// heartbeat is when the latest batch of heartbeats arrived, or nil.
 	heartbeat atomic.Pointer[time.Time]
+	// listeners counts the uploads during which the server sends heartbeats.
+	listeners atomic.Int32
 	// users counts the running functions of RunStream and Do. unusedTicks belongs to closeUnused.
 	users       atomic.Int32
 	unusedTicks int
@@ -129,6 +131,9 @@ func (c *Conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method stri
 	s, err := c.cc.NewStream(c.pool.addMetadata(ctx), desc, method, opts...)
 	if err != nil {
 		return nil, c.translateError(ctx, err)
+	}
+	if isUpload := !desc.ServerStreams; isUpload {
+		c.listenDuringUpload(s.Context())
 	}
 	return &clientStream{ClientStream: s, conn: c, ctx: ctx}, nil
 }

@@ -27,6 +27,8 @@ const (
 	minUploadRate = 16 << 10
 	// maxNetworkDelay caps the time that is added to Config.PingTimeout.
 	maxNetworkDelay = time.Minute
+	// maxHeartbeatDelay is how long an upload can hold up the server's heartbeats, by delaying TCP's acknowledgments.
+	maxHeartbeatDelay = 5 * time.Second
 )
 
 // supervise monitors c until it fails or ctx is done, then retires and closes it.
@@ -108,9 +110,12 @@ func (c *Conn) detectHang() bool {
 }
 
 // networkDelay returns how long a slow link may take to deliver a ping and the data that
-// precedes it. A server sends nothing while it receives an upload.
+// precedes it. A server sends nothing but heartbeats while it receives an upload.
 func (c *Conn) networkDelay() time.Duration {
 	upload := time.Duration(c.socket.written.Load()-c.delivered) * (time.Second / minUploadRate)
+	if c.listeners.Load() > 0 {
+		upload = min(upload, maxHeartbeatDelay)
+	}
 	return min(4*c.rtt+upload, maxNetworkDelay)
 }
 

@@ -12,9 +12,10 @@ import (
 	"trivet/internal/timing/pace"
 )
 
-// HeartbeatService is a service name for Health/Watch, which servers offer only to nodes. The
-// stream has the header of a health check, and repeats its response at the interval that the header gives.
-// It ends within twice pace.MinHeartbeat when either of them changes, or later if only the interval does.
+// HeartbeatService is a service name for Health/Watch. For a node, the stream has the header of a
+// health check, and repeats its response at the interval that the header gives. It ends within twice
+// pace.MinHeartbeat when either of them changes, or later if only the interval does. For a client,
+// it only repeats the status, several times a second.
 const (
 	HeartbeatService = "trivet.heartbeat"
 	// HeartbeatKey is the response header of health checks that holds the interval, as a Go duration.
@@ -92,4 +93,23 @@ func (c *Conn) followHeartbeats() (missed bool) {
 		}
 		watchdog.Reset(timeout + c.pool.getSlowdown())
 	}
+}
+
+// listenDuringUpload has the server send heartbeats until ctx is done. It is otherwise silent while it
+// receives an upload, and a dead server could not be told from a slow link.
+func (c *Conn) listenDuringUpload(ctx context.Context) {
+	stream, err := healthpb.NewHealthClient(c.cc).Watch(ctx, &healthpb.HealthCheckRequest{Service: HeartbeatService})
+	if err != nil {
+		return // the upload fails likewise
+	}
+	if first, err := stream.Recv(); err != nil || first.GetStatus() == healthpb.HealthCheckResponse_SERVICE_UNKNOWN {
+		return
+	}
+	c.listeners.Add(1)
+	go func() {
+		defer c.listeners.Add(-1)
+		for err == nil {
+			_, err = stream.Recv()
+		}
+	}()
 }
