@@ -21,8 +21,8 @@ import (
 const (
 	// reloadInterval is how often Connect rereads the node's credentials.
 	reloadInterval = time.Minute
-	// dueReloadInterval replaces it while they are due for renewal. After a suspension or a step of the
-	// clock, they may already have expired.
+	// dueReloadInterval replaces it while they need renewing. After a suspension, a step of the
+	// clock or the retirement of their issuer, they may already be useless.
 	dueReloadInterval = 2 * time.Second
 )
 
@@ -77,7 +77,7 @@ func followRenewals(ctx context.Context, certs *pki.Source, logger *slog.Logger)
 			if err := certs.Reload(); err != nil {
 				logger.Warn("failed to reload certificate; keeping the current one", "err", err)
 			}
-		} else if certs.Credentials().IsDue(certs.Now()) {
+		} else if certs.Credentials().IsDue(certs.Now()) || certs.MustRenew() || certs.IsRevoked() {
 			_ = certs.Reload() // the regular reload reports a failure that lasts
 		}
 	}
