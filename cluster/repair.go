@@ -174,7 +174,8 @@ func (s *Server) admitOperator(ctx context.Context, method string) error {
 		return nil
 	}
 	// New servers have no policies, and a running command waits for those.
-	return errs.Errorf(codes.PermissionDenied, "the servers are newer than your certificate, and cannot know whether %s was denied", caller).
+	return errs.Errorf(codes.PermissionDenied,
+		"the servers are newer than your certificate, and cannot know whether %s was denied", caller).
 		WithHint("%s", foundingHint).WithMeta(errs.KeyNoPolicies, "true")
 }
 

@@ -237,7 +237,8 @@ func (f *facts) checkServers(out *findings, client *Client, hasQuorum bool) {
 			}
 			sub.add("reachable", critical, hint, "%s gets no response at %s: %s", self.GetName(), s.Address, describeSilence(s.err))
 		case f.isStranger(s):
-			sub.add("membership", critical, "see the check "+health.Split, "%s of another cluster responds at %s", info.GetName(), s.Address)
+			sub.add("membership", critical, "see the check "+health.Split,
+				"%s of another cluster responds at %s", info.GetName(), s.Address)
 		case !s.responded():
 			hint := fmt.Sprintf("run `trivet admin server add %s --replaces %s`", s.Address, s.ID)
 			if !hasQuorum {

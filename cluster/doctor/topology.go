@@ -28,7 +28,8 @@ func (f *facts) checkSplit(out *findings) {
 		}
 	}
 	if len(leaders) > 1 {
-		out.aboutCluster().add(health.Split, critical, "stop the servers that the recovery left out, and repeat the changes made through them",
+		out.aboutCluster().add(health.Split, critical,
+			"stop the servers that the recovery left out, and repeat the changes made through them",
 			"the servers have formed separate clusters, led by %s", strings.Join(leaders, " and "))
 	}
 }

@@ -59,24 +59,10 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Duration, cmd *cobra.Command) *cobra.Command {
 	isBrief := slices.Contains([]*chaos.Suite{chaos.Raft, chaos.Operate, chaos.Strike}, suite)
 	o := chaos.Options{Suite: suite, Progress: os.Stderr, Brief: isBrief}
-	f := cmd.Flags()
-	if suite == chaos.Strike {
-		f.IntVar(&o.Strikes, "strikes", 4, "Number of strikes, which take the operations in turn")
-		f.IntVar(&o.Clusters, "clusters", 4, "Number of clusters to strike at the same time")
-	} else {
-		f.DurationVar(&o.Duration, "duration", duration, "Minimum duration of the run")
-	}
-	f.Uint64Var(&o.Seed, "seed", 0, "Seed that selects the faults; set it to repeat an earlier run (default: random)")
-	f.StringVar(&o.Dir, "dir", "", "Directory to keep artifacts in (default: temporary, kept on failure)")
-	if len(suite.Faults()) > 1 {
-		cmd.Long += "\n\nEach fault that you name with --faults is injected at least once. The faults are:\n" +
-			strings.Join(suite.Faults(), ", ") + "."
-		f.StringSliceVar(&o.Faults, "faults", nil, "Kinds of fault to inject (default: all)")
-		f.StringVar((*string)(&o.Plant), "plant", "", "Build trivet with a deliberate `bug`, to see the checks fail")
-	}
+	addSuiteFlags(cmd, &o, duration)
 	var report string
 	if suite == chaos.Raft {
-		f.StringVar(&report, "report", "", "Write an HTML report to this `file`, or only the chart if the name ends in .svg")
+		cmd.Flags().StringVar(&report, "report", "", "Write an HTML report to this `file`, or only the chart if the name ends in .svg")
 	}
 	cmd.Args = cobra.NoArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
@@ -107,6 +93,25 @@ func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Dura
 		return err
 	}
 	return cmd
+}
+
+// addSuiteFlags adds the flags that set o, and that apply to its suite.
+func addSuiteFlags(cmd *cobra.Command, o *chaos.Options, duration time.Duration) {
+	f := cmd.Flags()
+	if o.Suite == chaos.Strike {
+		f.IntVar(&o.Strikes, "strikes", 4, "Number of strikes, which take the operations in turn")
+		f.IntVar(&o.Clusters, "clusters", 4, "Number of clusters to strike at the same time")
+	} else {
+		f.DurationVar(&o.Duration, "duration", duration, "Minimum duration of the run")
+	}
+	f.Uint64Var(&o.Seed, "seed", 0, "Seed that selects the faults; set it to repeat an earlier run (default: random)")
+	f.StringVar(&o.Dir, "dir", "", "Directory to keep artifacts in (default: temporary, kept on failure)")
+	if len(o.Suite.Faults()) > 1 {
+		cmd.Long += "\n\nEach fault that you name with --faults is injected at least once. The faults are:\n" +
+			strings.Join(o.Suite.Faults(), ", ") + "."
+		f.StringSliceVar(&o.Faults, "faults", nil, "Kinds of fault to inject (default: all)")
+		f.StringVar((*string)(&o.Plant), "plant", "", "Build trivet with a deliberate `bug`, to see the checks fail")
+	}
 }
 
 // suggestSkipped prints the commands that inject the faults that a run left out.
