@@ -148,13 +148,13 @@ var repairMethods = []string{
 	operatorsvc.Operator_GetRevocations_FullMethodName,
 	operatorsvc.Operator_Status_FullMethodName,
 	operatorsvc.Operator_Diagnose_FullMethodName,
+	operatorsvc.Operator_Digest_FullMethodName,
 	operatorsvc.Operator_RestoreSnapshot_FullMethodName,
 }
 
 // outageMethods are the calls with which an operator looks into a server, or reaches a node, while there is no leader.
 var outageMethods = []string{
 	operatorsvc.Operator_ProfileProcess_FullMethodName,
-	operatorsvc.Operator_Digest_FullMethodName,
 	carriersvc.Carriers_OfferService_FullMethodName,
 }
 
@@ -165,31 +165,27 @@ func (s *Server) admitOperator(ctx context.Context, method string) error {
 	if caller.Role != pki.RoleOperator || slices.ContainsFunc(repairMethods, matches) {
 		return nil
 	}
-	if !slices.ContainsFunc(outageMethods, matches) {
-		if err := s.awaitFounding(ctx); err != nil {
-			return err
-		}
+	isFounded := func(root *fsm.Root) bool { return root.Meta().GetClusterId() != "" }
+	isLimited := func(root *fsm.Root) bool { return identity.MayOnlyRestore(root, caller, roles.Certificate(ctx)) }
+	root := s.machine.Root()
+	if !isLimited(root) && (isFounded(root) || slices.ContainsFunc(outageMethods, matches)) {
+		return nil
 	}
-	if !identity.MayOnlyRestore(s.machine.Root(), caller, roles.Certificate(ctx)) {
+	// The local state may lack the restore, or the cluster's first command, which says whom it admits.
+	// A call that was admitted before that command would take effect once there is a leader.
+	root, err := s.engine.Read(ctx, engine.Linearizable, 0)
+	switch {
+	case err != nil:
+		return err
+	case !isFounded(root):
+		return errs.Errorf(codes.Unavailable, "the cluster is still being initialized")
+	case !isLimited(root):
 		return nil
 	}
 	// New servers have no policies, and a running command waits for those.
 	return errs.Errorf(codes.PermissionDenied,
 		"the servers are newer than your certificate, and cannot know whether %s was denied", caller).
 		WithHint("%s", foundingHint).WithMeta(errs.KeyNoPolicies, "true")
-}
-
-// awaitFounding waits for the cluster's first command, which says whom it admits. Otherwise a call that
-// arrived earlier would be admitted, and would take effect once there is a leader.
-func (s *Server) awaitFounding(ctx context.Context) error {
-	if s.machine.Root().Meta().GetClusterId() != "" {
-		return nil
-	}
-	root, err := s.engine.Read(ctx, engine.Linearizable, 0)
-	if err == nil && root.Meta().GetClusterId() == "" {
-		return errs.Errorf(codes.Unavailable, "the cluster is still being initialized")
-	}
-	return err
 }
 
 // checkRecovered returns an error from a recovery until it has revoked the users' certificates.
