@@ -83,7 +83,8 @@ func renewHint(id ID, dir string) string {
 	case id.IsKubernetes():
 		return "run the command again, to log in with your kubeconfig"
 	case id.Role == RoleServer:
-		return "a server renews its own certificate; if it does not, see its log, and check " + cmp.Or(dir, "its credentials")
+		return "a server renews its own certificate; if it does not, see its log, and check " + cmp.Or(dir, "its credentials") +
+			"; a new server needs credentials that `trivet admin ca init` has issued since the last rotation"
 	case id.Role == RoleNode:
 		return "restart the node with --token TOKEN, which an operator creates with '" + createToken + "'; on Kubernetes, delete its pod"
 	}

@@ -232,8 +232,8 @@ func (p *Pool) recordOutage(failures []error) {
 		}
 		p.outage = next
 	})
-	if prev == nil || prev.err.Reason != next.err.Reason {
-		p.cfg.Logger.Warn("manager unreachable; retrying", "err", next.err)
+	if prev == nil || prev.err.Reason != next.err.Reason || prev.err.Hint != next.err.Hint {
+		p.cfg.Logger.Warn("manager unreachable; retrying", "err", next.err, "hint", next.err.Hint)
 	}
 }
 

@@ -185,7 +185,8 @@ func (c *Conn) checkCluster(header metadata.MD) error {
 	switch refused {
 	case separateCluster:
 		return errs.Errorf(codes.Unavailable, "server %s belongs to a separate cluster", c).
-			WithHint("start the servers that were in use, and run `trivet doctor`; if they are gone for good, %s",
+			WithHint("start the servers that were in use, and run `trivet doctor`; if they are gone for good, "+
+				"restore the new ones with --server, or else %s",
 				memory.describeReset(clusterFile))
 	case missedRecovery:
 		return errs.Errorf(codes.Unavailable,

@@ -104,11 +104,8 @@ func (s *Servers) findAddress(ctx context.Context) (address string, ok bool) {
 // CheckCluster returns the error of other commands if they refuse the best server as one of a separate cluster.
 // The connections of s are to single servers, and so take any.
 func (s *Servers) CheckCluster(ctx context.Context) error {
-	origin := s.Best().Status.GetOrigin()
-	if origin == "" || !s.usesLearned() {
-		return nil
-	}
-	if known := serverpool.OpenAddressBook(s.cluster.Credentials).Origin(); known == "" || known == origin {
+	origin, known := s.Best().Status.GetOrigin(), s.readKnownOrigin()
+	if origin == "" || known == "" || known == origin {
 		return nil
 	}
 	pool, err := client.Dial(ctx, s.cluster, client.Options{OutageTimeout: -1})
@@ -116,6 +113,14 @@ func (s *Servers) CheckCluster(ctx context.Context) error {
 		pool.Close()
 	}
 	return err
+}
+
+// readKnownOrigin returns the origin of the cluster to which other commands keep, or "".
+func (s *Servers) readKnownOrigin() string {
+	if !s.usesLearned() {
+		return ""
+	}
+	return serverpool.OpenAddressBook(s.cluster.Credentials).Origin()
 }
 
 // Close closes the connections.
@@ -130,10 +135,19 @@ func (s *Servers) Close() {
 func (s *Servers) ProbeTimeout() time.Duration { return StragglerTimeout + 2*s.latency }
 
 // Best returns the server with the most current view. Its Err is set if none responded.
+// Of separate clusters, it prefers the one that other commands use.
 func (s *Servers) Best() Server {
+	known := s.readKnownOrigin()
+	familiarity := func(x Server) int {
+		if known != "" && x.Status.GetOrigin() == known {
+			return 1
+		}
+		return 0
+	}
 	return slices.MaxFunc(s.List, func(a, b Server) int {
 		return cmp.Or(
 			cmp.Compare(a.rank(), b.rank()),
+			cmp.Compare(familiarity(a), familiarity(b)),
 			cmp.Compare(a.Status.GetTerm(), b.Status.GetTerm()),
 			cmp.Compare(a.Status.GetRevision(), b.Status.GetRevision()))
 	})

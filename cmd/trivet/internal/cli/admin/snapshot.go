@@ -11,8 +11,10 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 	"trivet/internal/output/outfile"
 	"trivet/internal/output/render"
 	"trivet/internal/rpc/chunks"
@@ -120,6 +122,9 @@ and sessions.`,
 			}
 			r, err := stream.CloseAndRecv()
 			progress.Stop()
+			if errs.Code(err) == codes.Unavailable && errs.From(err).Hint == "" {
+				return errs.From(err).WithHint("the restore has either happened or changed nothing; run the command again")
+			}
 			if err != nil {
 				return err
 			}
