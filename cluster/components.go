@@ -148,9 +148,13 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
+	var founders []string
+	for _, peer := range cfg.Peers {
+		founders = append(founders, peer.Name)
+	}
 	s.leader = newLeaderRunner(leaderConfig{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
-		HasServed: s.hasServed(), ReissuedAt: provision.ReadReissued(cfg.Source.Dir()),
+		HasServed: s.hasServed(), ReissuedAt: provision.ReadReissued(cfg.Source.Dir(), founders),
 		Server: s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
 	s.watch = deathwatch.New(deathwatch.Config{

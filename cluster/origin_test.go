@@ -153,7 +153,15 @@ func TestNewServersAdmitEarlierOperatorsOnlyToRestore(t *testing.T) {
 	if err := restore(mallory); !errtest.Is(err, "IDENTITY_DENIED: according to the snapshot") {
 		t.Errorf("the denied operator restores: %v", err)
 	}
-	must(t, write(fresh.Source(pki.RoleOperator, "from-the-ca")))
+	newcomer := fresh.Source(pki.RoleOperator, "from-the-ca")
+	must(t, write(newcomer))
+	op := operatorsvc.NewOperatorClient(fresh.ConnWith(server, newcomer))
+	policy := &operatorv1.Policy{Name: "first", Identities: []string{"spiffe://*/client/*"}, Namespaces: []string{"default"}}
+	must(t, errOf(op.PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: policy})))
+	if err := restore(olga); !errtest.Is(err, "PERMISSION_DENIED: the servers are newer than your certificate") {
+		t.Errorf("an earlier operator overwrites a cluster that has started empty: %v", err)
+	}
+	must(t, errOf(op.DeletePolicy(ctx, &operatorv1.DeletePolicyRequest{Name: "first"})))
 	must(t, restore(olga))
 	must(t, write(olga))
 	if err := write(mallory); !errtest.Is(err, "IDENTITY_DENIED: deny-list") {

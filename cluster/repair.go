@@ -37,7 +37,7 @@ const servedFile = "served"
 
 // foundingHint is for an operator of servers that have taken the place of others.
 const foundingHint = "run `trivet admin snapshot restore FILE --force`; to start empty instead, " +
-	"issue new credentials for an operator with `trivet admin ca init`, and write a policy with them"
+	"create an operator with a new name with `trivet admin ca init`, and write a policy as that one"
 
 // wireRepair starts what brings lost denials back.
 func (s *Server) wireRepair() {
@@ -141,7 +141,7 @@ func (s *Server) admitUser(user pki.ID) error {
 	return nil
 }
 
-// repairMethods are the prefixes of the calls that lead to a restore.
+// repairMethods are the prefixes of the calls that precede a restore.
 var repairMethods = []string{
 	"/grpc.",
 	"/" + operatorsvc.Enrollment_ServiceDesc.ServiceName + "/",
@@ -149,7 +149,6 @@ var repairMethods = []string{
 	operatorsvc.Operator_Status_FullMethodName,
 	operatorsvc.Operator_Diagnose_FullMethodName,
 	operatorsvc.Operator_Digest_FullMethodName,
-	operatorsvc.Operator_RestoreSnapshot_FullMethodName,
 }
 
 // outageMethods are the calls with which an operator looks into a server, or reaches a node, while there is no leader.
@@ -182,10 +181,17 @@ func (s *Server) admitOperator(ctx context.Context, method string) error {
 	case !isLimited(root):
 		return nil
 	}
-	// New servers have no policies, and a running command waits for those.
-	return errs.Errorf(codes.PermissionDenied,
-		"the servers are newer than your certificate, and cannot know whether %s was denied", caller).
-		WithHint("%s", foundingHint).WithMeta(errs.KeyNoPolicies, "true")
+	refusal := errs.Errorf(codes.PermissionDenied,
+		"the servers are newer than your certificate, and cannot know whether %s was denied", caller)
+	switch {
+	case root.Len(fsm.TablePolicies) > 0:
+		// A newer operator has put the cluster into use, so a restore would destroy its state.
+		return refusal.WithHint("ask an operator of the new cluster for a token, and run `trivet login`")
+	case method == operatorsvc.Operator_RestoreSnapshot_FullMethodName:
+		return nil
+	}
+	// A running command waits for the policies.
+	return refusal.WithHint("%s", foundingHint).WithMeta(errs.KeyNoPolicies, "true")
 }
 
 // checkRecovered returns an error from a recovery until it has revoked the users' certificates.

@@ -86,7 +86,7 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 			issued = append(issued, Issued{ID: id, Dir: dir, NotAfter: b.Leaf().NotAfter})
 		}
 	}
-	return issued, nil
+	return issued, o.recordServers(issued, now)
 }
 
 func (o Options) template(id pki.ID, ca *pki.CA, now time.Time) pki.Template {
@@ -119,9 +119,6 @@ func (o Options) writeCredentials(dir string, creds *pki.Credentials, keys serve
 		write = creds.Replace
 	}
 	if err := write(dir); err != nil || creds.ID.Role != pki.RoleServer {
-		return err
-	}
-	if err := recordServer(filepath.Join(o.Dir, CADir), creds.ID.Name, dir, now); err != nil {
 		return err
 	}
 	return keys.write(dir)
