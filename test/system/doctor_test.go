@@ -94,8 +94,10 @@ func (f doctorFixture) checkFullDisk(t *testing.T, state string) {
 		t.Fatalf("WriteFile() = %v, want ENOSPC", err)
 	}
 	f.await(t, 1, formatFinding(harness.NodeName, "disk", "critical"))
-	requireNoError(t, os.Remove(filler))
+	// That leaves more than 1 MiB, and less than a quarter of the disk.
+	requireNoError(t, os.Truncate(filler, 6400<<10))
 	f.await(t, 0, formatFinding(harness.NodeName, "disk", "warning"))
+	requireNoError(t, os.Remove(filler))
 }
 
 func (f doctorFixture) checkAbsentClient(t *testing.T, i *harness.Intercept) {
