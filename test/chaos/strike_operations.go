@@ -120,7 +120,8 @@ func (r *run) prepareRecoveredStart(ctx context.Context) error {
 		return err
 	}
 	recovery := r.command(r.op.args...)
-	r.op.subject, r.op.offline, r.op.args = r.op.offline, nil, nil
+	r.op.subject = r.op.offline
+	r.op.offline, r.op.args = nil, nil
 	return recovery(ctx)
 }
 
