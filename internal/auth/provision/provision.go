@@ -80,7 +80,7 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 			if err != nil {
 				return issued, fmt.Errorf("issue %s: %w", id, err)
 			}
-			if err := o.writeCredentials(dir, b, keys, now); err != nil {
+			if err := writeCredentials(dir, b, group.role, keys); err != nil {
 				return issued, err
 			}
 			issued = append(issued, Issued{ID: id, Dir: dir, NotAfter: b.Leaf().NotAfter})
@@ -113,12 +113,12 @@ func needsCredentials(dir string, ca *pki.CA, now time.Time) bool {
 }
 
 // writeCredentials fills the credentials directory of an identity. Only a server receives the keys.
-func (o Options) writeCredentials(dir string, creds *pki.Credentials, keys serverKeys, now time.Time) error {
+func writeCredentials(dir string, creds *pki.Credentials, role pki.Role, keys serverKeys) error {
 	write := creds.Write
 	if exists(dir) {
 		write = creds.Replace
 	}
-	if err := write(dir); err != nil || creds.ID.Role != pki.RoleServer {
+	if err := write(dir); err != nil || role != pki.RoleServer {
 		return err
 	}
 	return keys.write(dir)
