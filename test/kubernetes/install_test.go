@@ -73,7 +73,7 @@ func TestChartValues(t *testing.T) {
 		{set: "server.extraVolumes[0].name=a,server.extraVolumeMounts[0].name=a", want: "  - name: a\n      volumes:\n        - name: a\n"},
 		{set: "node.extraVolumes[0].name=a,node.extraVolumeMounts[0].name=a", want: "  - name: a\n      volumes:\n        - name: a\n"},
 		{set: "server.serviceAccount.annotations.a=b", want: `annotations: {"a":"b"}`},
-		{set: "node.serviceAccount.annotations.a=b", want: `annotations: {"a":"b"}`},
+		{set: "node.serviceAccount.annotations.a=b", want: `annotations: {"a":"b","helm.sh/resource-policy":"keep"}`},
 		{set: "node.extraEnvs[0].name=A", wantErr: "extraEnvs"},
 		{set: "node.affinity.nodeAfinity.a=b", wantErr: "nodeAfinity"},
 		{set: "server.replicas=1", unwanted: "traffic-manager-1"},
