@@ -131,6 +131,11 @@ func (s *Service) checkOperator(saved, current *fsm.Root, o RestoreOptions) erro
 	if current.Continues(saved) {
 		return nil
 	}
+	// A Kubernetes user gets a new certificate by asking, so only a denial keeps one out.
+	id, _ := pki.ParseID(o.Operator) // the zero value is no such user
+	if row, _ := saved.Identity(o.Operator); id.IsKubernetes() && !row.GetDenied() {
+		return nil
+	}
 	if err := s.CheckRevoked(saved, o.Chain); err != nil {
 		e := errs.From(err)
 		return errs.New(e.Code, e.Reason, "according to the snapshot, %s", e.Message).
