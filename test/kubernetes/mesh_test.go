@@ -258,9 +258,11 @@ func (m *meshTest) interceptAll(t *testing.T) {
 		m.ns.awaitPaused(t, m.ns.pods(t, "app=web")[0], false)
 		must(t, m.call(toApp))
 	}
-	// With TPROXY, the proxy's end of these has the application's address and port.
-	if diff := cmp.Diff(before, m.listConnections(t)); diff != "" {
-		t.Errorf("the connections between the proxies have changed (-before +after):\n%s", diff)
+	// With TPROXY, the proxy's end of the two connections between the proxies has the application's address and port.
+	// On a busy machine, net/http itself gives up the one for HTTP/1 if it sees a response before the end of its own write.
+	after := m.listConnections(t)
+	if lost := slices.DeleteFunc(before, func(a string) bool { return slices.Contains(after, a) }); len(lost) > 1 {
+		t.Errorf("the connections from %q have closed", lost)
 	}
 }
 

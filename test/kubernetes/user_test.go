@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -80,8 +81,11 @@ func (u *user) trivet(t *testing.T, args ...string) harness.Result {
 	if err != nil {
 		t.Fatalf("trivet %s: %v\n%s", strings.Join(args, " "), err, p.Stderr())
 	}
-	return harness.Result{Code: code, Out: out.String(), Err: p.Stderr(), Elapsed: time.Since(start)}
+	return harness.Result{Code: code, Out: out.String(), Err: waitLine.ReplaceAllString(p.Stderr(), ""), Elapsed: time.Since(start)}
 }
+
+// waitLine matches what a command prints while it waits, which depends on the speed of the machine.
+var waitLine = regexp.MustCompile(`(?m)^[A-Z].* \([\dms]+s\)\n`)
 
 // mustTrivet returns the output of a CLI command that must succeed.
 func (u *user) mustTrivet(t *testing.T, args ...string) string {

@@ -233,7 +233,12 @@ func TestAllowListHoldsBesideFilter(t *testing.T) {
 			requireNoError(t, os.WriteFile(filepath.Join(dir, "nginx.conf"), fmt.Appendf(nil, allowListConf, dir, c.V4.Addr().Addr()), 0o600))
 			script := fmt.Sprintf(`echo $$ >/proc/%d/fd/%d/cgroup.procs; exec %s -c nginx.conf -p %s -e stderr -g 'master_process off;'`,
 				os.Getpid(), group.Fd(), harness.NGINX.Path(t), dir)
-			harness.Launch(t, harness.Command{Name: "app", Path: "/bin/sh", Args: []string{"-ec", script}, Net: c.Pod})
+			nginx := harness.Launch(t, harness.Command{Name: "app", Path: "/bin/sh", Args: []string{"-ec", script}, Net: c.Pod})
+			// Without its master, nginx misses a SIGTERM that arrives just before it waits for events.
+			defer func() {
+				requireNoError(t, nginx.Signal(syscall.SIGKILL))
+				_, _ = nginx.Wait(t.Context())
+			}()
 			app := awaitListener(t, c)
 			defer interceptByKey(t, c).Interrupt(t)
 			caller := newRawCaller(t, app)
