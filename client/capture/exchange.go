@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"bytes"
 	"context"
 	"net"
 	"net/netip"
@@ -8,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"trivet/internal/http/http1"
 )
 
 // maxFields bounds the memory for a parsed header, which is 32 bytes per field.
@@ -142,30 +145,35 @@ func (e *Exchange) applyPseudoFields() {
 func (m *Message) parse(raw *rawMessage, parts [numParts][]byte) (startLine string) {
 	m.Body, m.Size, m.Complete = parts[body], raw.seen[body], raw.complete
 	m.FieldsTruncated = max(raw.seen[head], raw.seen[trailer]) > MaxHead
-	startLine, rest, _ := strings.Cut(string(parts[head]), "\n")
-	m.Header, m.Trailer = m.parseFields(rest), m.parseFields(string(parts[trailer]))
-	return startLine
+	line, rest, _ := bytes.Cut(parts[head], []byte("\n"))
+	m.Header, m.Trailer = m.listFields(rest), m.listFields(parts[trailer])
+	return string(line)
 }
 
-func (m *Message) parseFields(text string) (fields Fields) {
-	const space = " \t\r\n"
-	count := 0
-	for line := range strings.Lines(text) {
-		count++
-		switch trimmed := strings.Trim(line, space); {
-		case trimmed == "":
-		case count > maxFields:
+// listFields returns the fields in lines, including those that a server may refuse.
+func (m *Message) listFields(lines []byte) (fields Fields) {
+	for len(lines) > 0 {
+		f, rest, regular := http1.CutField(lines)
+		lines = rest
+		switch {
+		case len(bytes.TrimSpace(f.Name)) == 0:
+		case len(fields) == maxFields:
 			m.FieldsTruncated = true
 			return fields
-		case line[0] != trimmed[0] && len(fields) > 0: // folded
-			fields[len(fields)-1].Value += " " + trimmed
+		case regular:
+			fields = append(fields, Field{string(f.Name), string(f.Value)})
 		default:
-			name, value, _ := strings.Cut(trimmed[1:], ":") // a pseudo-header begins with a colon
-			if fields == nil {
-				fields = make(Fields, 0, min(strings.Count(text, "\n"), maxFields))
-			}
-			fields = append(fields, Field{trimmed[:1+len(name)], strings.Trim(value, space)})
+			fields = append(fields, Field{string(bytes.TrimSpace(f.Name)), unfold(f.Value)})
 		}
 	}
 	return fields
+}
+
+// unfold joins the lines of a value with spaces (RFC 9112, section 5.2).
+func unfold(value []byte) string {
+	var parts []string
+	for line := range bytes.Lines(value) {
+		parts = append(parts, string(bytes.TrimSpace(line)))
+	}
+	return strings.TrimSpace(strings.Join(parts, " "))
 }

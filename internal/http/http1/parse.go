@@ -158,11 +158,10 @@ func (f *framing) hasAmbiguousCoding(http10 bool) bool {
 }
 
 func (h *Head) parseFields(b []byte, http10 bool) (f framing, err error) {
-	for line, rest, folded := cutFoldedLine(b); len(line) > 0; line, rest, folded = cutFoldedLine(rest) {
-		field, ok := parseField(line)
+	for field, rest, regular := CutField(b); len(field.Name) > 0; field, rest, regular = CutField(rest) {
 		switch {
-		case !ok || folded:
-			f.hidden = f.hidden || mentionsFraming(line)
+		case !regular || field.Name[0] == ':':
+			f.hidden = f.hidden || mentionsFraming(field.Name) || mentionsFraming(field.Value)
 			continue
 		case len(h.Fields) == MaxFields:
 			return f, ErrTooLarge

@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+
+	"trivet/internal/http/h2"
 )
 
 const (
@@ -68,8 +70,10 @@ func (w *frameWriter) writeFields(id uint32, end bool, pairs ...string) {
 
 func http2Steps() []string {
 	client, server := newFrameWriter(), newFrameWriter()
-	settings := string(server.out.Next(frameHeaderSize))
+	settings := string(server.out.Next(h2.HeaderSize))
 	for id := uint32(1); id <= 5; id += 2 {
+		client.encoder.SetMaxDynamicTableSize(100)
+		client.encoder.SetMaxDynamicTableSize(4000) // two updates in one block
 		client.writeFields(id, true, ":method", "POST", ":path", "/s/M")
 	}
 	server.writeFields(3, false, ":status", "200")

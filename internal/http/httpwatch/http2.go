@@ -2,7 +2,6 @@ package httpwatch
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -11,15 +10,8 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
-)
-
-// Sizes in bytes from RFC 9113.
-const (
-	frameHeaderSize  = 9
-	prioritySize     = 5
-	streamIDSize     = 4
-	initialTableSize = 4096
 )
 
 // maxStreams is the number of open streams per connection. A gRPC server sets no limit.
@@ -38,9 +30,8 @@ func (c *Conn) ensureStreams() *streams {
 		c.h2 = &streams{conn: c, open: map[uint32]*Exchange{}}
 		c.h2.input.fromClient = true
 		for _, f := range []*frameScanner{&c.h2.input, &c.h2.output} {
-			f.streams, f.decoder = c.h2, hpack.NewDecoder(initialTableSize, f.setField)
-			f.decoder.SetAllowedMaxDynamicTableSize(http1.MaxHead)
-			f.decoder.SetMaxStringLength(http1.MaxHead)
+			f.streams, f.emit, f.decoder.MaxTable = c.h2, f.setField, http1.MaxHead
+			f.frames = h2.Scanner{Keep: http1.MaxHead, Accept: f.accept, OnData: f.recordData}
 		}
 	}
 	return c.h2
@@ -68,124 +59,70 @@ func (s *streams) reset(id uint32, cut Cut) {
 	}
 }
 
-// A frameScanner follows one direction. It keeps only frames that carry header fields.
+// A frameScanner follows one direction.
 type frameScanner struct {
 	streams    *streams
 	fromClient bool
-	decoder    *hpack.Decoder
-	started    bool
+	frames     h2.Scanner
+	decoder    h2.Decoder
+	emit       func(hpack.HeaderField) // setField, which would allocate for each block
+	// started is set by the first header, which must be that of SETTINGS.
+	started bool
 
-	buf       []byte // the current frame
-	frame     http2.FrameHeader
-	remaining int // bytes of its payload
-	padding   int // bytes at the end of a DATA frame, or -1 if the next byte says
 	// exchange receives the fields of the current header block. It may be nil.
-	exchange  *Exchange
-	endStream bool
-	part      http1.Part // of the header block
-	lines     []byte     // its fields, for the Recorder
+	exchange *Exchange
+	part     http1.Part // of the header block
+	lines    []byte     // its fields, for the Recorder
 }
 
 // scan returns false if the input cannot be followed.
 func (f *frameScanner) scan(p []byte) bool {
+	if !f.started && f.frames.IsIdle() && len(p) > 0 && p[0] != 0 {
+		return false // the first frame is short, and another protocol may not send a whole header
+	}
 	for len(p) > 0 {
-		if need := frameHeaderSize - len(f.buf); need > 0 {
-			n := min(need, len(p))
-			f.buf, p = append(f.buf, p[:n]...), p[n:]
-			if n < need {
-				return f.started || f.buf[0] == 0 // the first frame is short
-			}
-			if !f.startFrame() {
-				return false
-			}
-		}
-		p = f.scanPayload(p)
-		if f.remaining == 0 && !f.endFrame() {
+		frame, rest, err := f.frames.Scan(p)
+		if err != nil || (frame != nil && !f.handle(frame)) {
 			return false
 		}
+		p = rest
 	}
 	return true
 }
 
-// scanPayload consumes the part of p that belongs to the current frame, and returns the rest.
-func (f *frameScanner) scanPayload(p []byte) []byte {
-	n := min(f.remaining, len(p))
-	if f.hasFields() {
-		f.buf = append(f.buf, p[:n]...)
-	} else if f.frame.Type == http2.FrameData && n > 0 {
-		f.recordData(p[:n])
-	}
-	f.remaining -= n
-	return p[n:]
+func (f *frameScanner) accept(h h2.Header) bool {
+	f.started = f.started || h.Type == http2.FrameSettings
+	return f.started
 }
 
-func (f *frameScanner) hasFields() bool {
-	t := f.frame.Type
-	return t == http2.FrameHeaders || t == http2.FrameContinuation || t == http2.FramePushPromise
-}
-
-func (f *frameScanner) startFrame() bool {
-	f.remaining = int(binary.BigEndian.Uint32(f.buf) >> 8)
-	f.frame = http2.FrameHeader{
-		Type: http2.FrameType(f.buf[3]), Flags: http2.Flags(f.buf[4]), StreamID: binary.BigEndian.Uint32(f.buf[5:]) &^ (1 << 31),
+// handle returns false if the frames after this one cannot be followed.
+func (f *frameScanner) handle(frame *h2.Frame) bool {
+	if frame.HasFields() && !f.decodeFields(frame) {
+		return false
 	}
-	f.padding = 0
-	if f.frame.Flags.Has(http2.FlagDataPadded) {
-		f.padding = -1
-	}
-	f.started = f.started || f.frame.Type == http2.FrameSettings
-	return f.started && (!f.hasFields() || f.remaining <= http1.MaxHead)
-}
-
-func (f *frameScanner) endFrame() bool {
-	payload := f.buf[frameHeaderSize:]
-	f.buf = f.buf[:0]
-	switch {
-	case f.hasFields():
-		return f.decodeFields(payload)
-	case f.frame.Type == http2.FrameRSTStream:
-		f.streams.reset(f.frame.StreamID, cutBy(f.fromClient))
-	case f.frame.Type == http2.FrameData && f.frame.Flags.Has(http2.FlagDataEndStream):
-		f.endMessage()
+	if frame.Type == http2.FrameRSTStream {
+		f.streams.reset(frame.Stream, cutBy(f.fromClient))
+	} else if frame.EndsStream() {
+		f.endMessage(frame.Stream)
 	}
 	return true
 }
 
-func (f *frameScanner) decodeFields(payload []byte) bool {
-	start, end := 0, len(payload)
-	if f.frame.Type != http2.FrameContinuation && f.frame.Flags.Has(http2.FlagHeadersPadded) && end > 0 {
-		// The first byte is the length of the padding.
-		start, end = 1, end-int(payload[0])
+func (f *frameScanner) decodeFields(frame *h2.Frame) bool {
+	// The fields of a promise belong to no exchange, but they change the decoder's table.
+	f.exchange = nil
+	if frame.Type == http2.FrameHeaders {
+		f.startBlock(frame.Stream)
 	}
-	switch f.frame.Type {
-	case http2.FramePushPromise:
-		start += streamIDSize
-		// The fields belong to no exchange, but they change the decoder's table.
-		f.exchange, f.endStream = nil, false
-	case http2.FrameHeaders:
-		if f.frame.Flags.Has(http2.FlagHeadersPriority) {
-			start += prioritySize
-		}
-		f.startBlock()
-	}
-	if start > end || len(f.streams.open) > maxStreams {
+	if complete, _ := f.decoder.Decode(frame, f.emit); !complete || len(f.streams.open) > maxStreams {
 		return false
-	}
-	if _, err := f.decoder.Write(payload[start:end]); err != nil {
-		return false
-	}
-	if !f.frame.Flags.Has(http2.FlagHeadersEndHeaders) {
-		return true // CONTINUATION frames follow
 	}
 	f.recordBlock()
-	if f.endStream {
-		f.endMessage()
-	}
-	return f.decoder.Close() == nil
+	return true
 }
 
-func (f *frameScanner) startBlock() {
-	s, id := f.streams, f.frame.StreamID
+func (f *frameScanner) startBlock(id uint32) {
+	s := f.streams
 	if f.fromClient && id > s.lastID {
 		now := s.conn.now()
 		s.lastID, s.open[id] = id, &Exchange{Start: now, ID: s.conn.recorder.BeginRequest(now, nil), uploading: true}
@@ -195,12 +132,12 @@ func (f *frameScanner) startBlock() {
 	} else {
 		f.part = http1.Trailer
 	}
-	f.exchange, f.endStream = s.open[id], f.frame.Flags.Has(http2.FlagHeadersEndStream)
+	f.exchange = s.open[id]
 }
 
-func (f *frameScanner) endMessage() {
+func (f *frameScanner) endMessage(id uint32) {
 	s := f.streams
-	e := s.open[f.frame.StreamID]
+	e := s.open[id]
 	switch {
 	case e == nil:
 		return
@@ -212,31 +149,27 @@ func (f *frameScanner) endMessage() {
 		s.conn.record(e)
 	}
 	if e.recorded && !e.uploading {
-		delete(s.open, f.frame.StreamID)
+		delete(s.open, id)
 	}
 }
 
 // skipData passes over n bytes that were not seen, and reports whether that is possible: they must
 // lie within the data of one frame.
 func (f *frameScanner) skipData(n int) bool {
-	if len(f.buf) < frameHeaderSize || f.frame.Type != http2.FrameData || f.padding != 0 || n > f.remaining {
+	h := f.frames.Current()
+	if h.Type != http2.FrameData || h.IsPadded() || n == 0 || n > f.frames.Remaining() {
 		return false
 	}
-	if e := f.streams.open[f.frame.StreamID]; e != nil {
+	if e := f.streams.open[h.Stream]; e != nil {
 		f.streams.conn.mirror.observer.MissBody(e.ID, !f.fromClient, n)
 	}
-	f.remaining -= n
-	return f.remaining > 0 || f.endFrame()
+	frame := f.frames.Skip(n)
+	return frame == nil || f.handle(frame)
 }
 
-// recordData records the next bytes of a DATA frame's payload.
-func (f *frameScanner) recordData(p []byte) {
-	remaining := f.remaining
-	if f.padding < 0 {
-		f.padding, p, remaining = int(p[0]), p[1:], remaining-1
-	}
-	if e := f.streams.open[f.frame.StreamID]; e != nil && remaining > f.padding {
-		f.streams.conn.recorder.WriteBody(e.ID, !f.fromClient, p[:min(len(p), remaining-f.padding)])
+func (f *frameScanner) recordData(stream uint32, p []byte) {
+	if e := f.streams.open[stream]; e != nil {
+		f.streams.conn.recorder.WriteBody(e.ID, !f.fromClient, p)
 	}
 }
 

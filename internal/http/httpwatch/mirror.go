@@ -2,11 +2,11 @@ package httpwatch
 
 import (
 	"bytes"
-	"encoding/binary"
 	"time"
 
 	"golang.org/x/net/http2"
 
+	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
 )
 
@@ -200,7 +200,9 @@ func (m *Mirror) Buffered() int {
 	return n
 }
 
-func (f *frameScanner) countBuffered() int { return cap(f.buf) + cap(f.lines) + 2*initialTableSize }
+func (f *frameScanner) countBuffered() int {
+	return f.frames.Buffered() + f.decoder.Buffered() + cap(f.lines)
+}
 
 func cutBy(caller bool) Cut {
 	if caller {
@@ -272,26 +274,12 @@ func guessObstacle(p []byte, turns int) Obstacle {
 	switch {
 	case bytes.HasPrefix(p, []byte(tlsData)):
 		return UsesTLS
-	case areFrames(p):
+	case h2.AreFrames(p):
 		return MidHTTP2
 	case turns >= maxSoughtTurns:
 		return MidUnknown
 	}
 	return NoObstacle
-}
-
-// areFrames reports whether p consists of whole HTTP/2 frames.
-func areFrames(p []byte) bool {
-	for len(p) >= frameHeaderSize {
-		size, kind, stream := int(binary.BigEndian.Uint32(p)>>8), http2.FrameType(p[3]), binary.BigEndian.Uint32(p[5:])
-		// A caller's streams are odd. The test for 0 keeps a run of zeros from passing.
-		plausible := kind <= http2.FrameContinuation && (stream%2 == 1 || (stream == 0 && kind >= http2.FrameSettings))
-		if !plausible || len(p) < frameHeaderSize+size {
-			return false
-		}
-		p = p[frameHeaderSize+size:]
-	}
-	return len(p) == 0
 }
 
 func (s *streams) scanner(output bool) *frameScanner {

@@ -5,9 +5,9 @@ package requests
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -15,109 +15,37 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
 )
 
 const (
-	frameHeaderSize = 9
 	// maxHeaderBlock limits the compressed headers that are decoded, in bytes.
 	maxHeaderBlock = 64 << 10
 	// maxPath limits the work for a path, which one byte can repeat from the table.
 	maxPath = 1 << 10
-	// The initial size of a header table, and the largest that is followed (RFC 7541, section 4).
-	defaultTable, maxTable = 4 << 10, 64 << 10
+	// maxTable is the size in bytes of the largest header table that is followed.
+	maxTable = 64 << 10
 )
 
-// A frameHeader is the start of a frame (RFC 9113, section 4.1).
-type frameHeader []byte
-
-func (h frameHeader) length() int             { return int(h[0])<<16 | int(h[1])<<8 | int(h[2]) }
-func (h frameHeader) kind() http2.FrameType   { return http2.FrameType(h[3]) }
-func (h frameHeader) has(f http2.Flags) bool  { return http2.Flags(h[4]).Has(f) }
-func (h frameHeader) stream() uint32          { return binary.BigEndian.Uint32(h[5:]) }
-func (h frameHeader) onlyHas(flags byte) bool { return h[4]&^flags == 0 }
-
-// isUsual reports whether the header is unlikely to be payload that only resembles a frame header.
-func (h frameHeader) isUsual() bool {
-	// Clients open the odd streams. The flags and fixed lengths are those of RFC 9113, section 6.
-	onStream := h.stream()%2 == 1 && h.stream() < 1<<31
-	switch h.kind() {
-	case http2.FrameData:
-		return onStream && h.onlyHas(0x09) && h.length() <= 1<<20
-	case http2.FrameHeaders, http2.FrameContinuation:
-		return onStream && h.onlyHas(0x2d) && h.length() > 0 && h.length() <= maxHeaderBlock
-	case http2.FramePriority:
-		return onStream && h.onlyHas(0) && h.length() == 5
-	case http2.FrameRSTStream:
-		return onStream && h.onlyHas(0) && h.length() == 4
-	case http2.FrameSettings:
-		return h.stream() == 0 && h.onlyHas(1) && h.length()%6 == 0 && h.length() < 256
-	case http2.FramePing:
-		return h.stream() == 0 && h.onlyHas(1) && h.length() == 8
-	case http2.FrameGoAway:
-		return h.stream() == 0 && h.onlyHas(0) && h.length() >= 8 && h.length() < 4096
-	case http2.FrameWindowUpdate:
-		return h.onlyHas(0) && h.length() == 4
+// startsHTTP2 reports whether data is the preface, or a series of frames with a request or a ping, which
+// is all that an idle connection shows.
+func startsHTTP2(data []byte) bool {
+	if !h2.AreFrames(data) {
+		return bytes.HasPrefix(data, []byte(http2.ClientPreface))
+	}
+	for h, payload := range h2.Frames(data) {
+		if h.Type == http2.FramePing || (h.Type == http2.FrameHeaders && isRequestBlock(h.Content(payload))) {
+			return true
+		}
 	}
 	return false
 }
 
-// scanFrames reports whether data is a series of frames, and whether one of them is a request or a
-// ping, which is all that an idle connection shows.
-func scanFrames(data []byte) (ok, hasRequest bool) {
-	for len(data) >= frameHeaderSize {
-		h, body := frameHeader(data), data[frameHeaderSize:]
-		if !h.isUsual() {
-			return false, false
-		}
-		if h.kind() == http2.FrameHeaders {
-			block := headerBlock(&message{header: h, body: body[:min(len(body), h.length())], length: h.length()})
-			// The static table has GET and POST at 2 and 3, the name :path at 4 and 5, and the
-			// schemes at 6 and 7. They come among the first fields, and are in no response.
-			for _, c := range block[:min(len(block), 4)] {
-				hasRequest = hasRequest || c&^0x05 == 0x82 || c&^0x41 == 0x04
-			}
-		}
-		hasRequest = hasRequest || h.kind() == http2.FramePing
-		ok, data = true, body[min(len(body), h.length()):]
-	}
-	return ok, hasRequest
-}
-
-func startsFrame(data []byte) bool {
-	ok, _ := scanFrames(data)
-	return ok
-}
-
-func startsHTTP2(data []byte) bool {
-	_, hasRequest := scanFrames(data)
-	return hasRequest || bytes.HasPrefix(data, []byte(http2.ClientPreface))
-}
-
-var frameFormat = format{frameHeaderSize, func(header []byte) (length, keep int, ok bool) {
-	h := frameHeader(header)
-	switch h.kind() {
-	case http2.FrameHeaders, http2.FrameContinuation, http2.FramePushPromise:
-		keep = maxHeaderBlock
-	case http2.FrameRSTStream, http2.FrameGoAway:
-		keep = 8
-	}
-	return h.length(), keep, h.stream() < 1<<31
-}}
-
-// headerBlock returns the captured part of the compressed headers in a frame.
-func headerBlock(m *message) []byte {
-	h, start, end := frameHeader(m.header), 0, m.length
-	if h.kind() != http2.FrameContinuation && h.has(http2.FlagHeadersPadded) && len(m.body) > 0 {
-		start, end = 1, end-int(m.body[0])
-	}
-	if h.kind() == http2.FramePushPromise {
-		start += 4
-	} else if h.kind() == http2.FrameHeaders && h.has(http2.FlagHeadersPriority) {
-		start += 5
-	}
-	end = max(min(end, len(m.body)), 0)
-	return m.body[min(start, end):end]
+// isRequestBlock looks at the first fields of a header block. The static table has GET and POST at 2 and 3,
+// the name :path at 4 and 5, and the schemes at 6 and 7, which are in no response.
+func isRequestBlock(block []byte) bool {
+	return slices.ContainsFunc(block[:min(len(block), 4)], func(c byte) bool { return c&^0x05 == 0x82 || c&^0x41 == 0x04 })
 }
 
 // headers holds the fields of a header block that the decoder uses.
@@ -159,87 +87,39 @@ func (h *headers) add(f hpack.HeaderField) {
 	}
 }
 
-// placeholders is a header block that fills a table with nameless entries.
-//
-// Indexes count from the newest entry. So a table that starts with these resolves an index to
-// the right field if that was added since, and to a placeholder otherwise. No real entry is
-// smaller, so none is evicted too early.
-var placeholders = bytes.Repeat([]byte{0x40, 0, 0}, defaultTable/32)
-
 // An http2Half is the state of one direction.
 type http2Half struct {
-	framer framer
 	framed bool
 	probe  probe
-
-	table *hpack.Decoder // nil until needed
-	// missed is set if the next table must start with placeholders.
-	missed bool
-	// tableSize is the largest size that the table has been allowed. Its array never shrinks.
-	tableSize int
-
-	// opening is the first frame of the header block that is being collected, or has no header.
-	opening       message
-	openingHeader [frameHeaderSize]byte
-	block         []byte
-	truncated     bool
+	frames h2.Scanner
+	table  h2.Decoder
+	// start is when the current frame began.
+	start time.Duration
 }
 
-// decodeBlock decodes the collected block into h.
-func (half *http2Half) decodeBlock(h *headers) error {
-	if half.table == nil {
-		half.table, half.tableSize = hpack.NewDecoder(defaultTable, func(hpack.HeaderField) {}), defaultTable
-		if half.missed {
-			if _, err := half.table.DecodeFull(placeholders); err != nil {
-				return err
-			}
-		}
-		half.table.SetEmitFunc(h.add)
+// newHalf returns the state at the start of a direction if fresh is set, and otherwise anywhere in it.
+func newHalf(fresh bool) http2Half {
+	half := http2Half{framed: fresh, frames: h2.Scanner{Keep: maxHeaderBlock}, table: h2.Decoder{MaxTable: maxTable}}
+	if !fresh {
+		half.table.Miss()
 	}
-	// The decoder refuses any update beyond the size that is counted.
-	half.tableSize = max(half.tableSize, findTableSize(half.block))
-	half.table.SetAllowedMaxDynamicTableSize(uint32(half.tableSize))
-	_, err := half.table.Write(half.block)
-	if half.missed && isInvalidIndex(err) {
-		half.truncated, err = true, nil // the sender's table is larger than the placeholders
-	}
-	if half.truncated {
-		half.table, half.missed, h.incomplete = nil, true, true
-		return err
-	}
-	if err != nil {
-		return err
-	}
-	if err := half.table.Close(); err != nil || cap(half.block) <= defaultTable {
-		return err
-	}
-	// The decoder keeps its latest input in memory.
-	_, err = half.table.DecodeFull(staticField)
-	return err
+	return half
 }
 
-func isInvalidIndex(err error) bool {
-	failure, _ := errors.AsType[hpack.DecodingError](err)
-	_, ok := errors.AsType[hpack.InvalidIndexError](failure.Err)
-	return ok
-}
-
-// staticField is a header block that leaves the table as it is.
-var staticField = []byte{0x82}
-
-// findTableSize returns the largest size, up to maxTable, that the updates at the start of a header
-// block set (RFC 7541, sections 5.1 and 6.3).
-func findTableSize(block []byte) (largest int) {
-	const update, prefix = 0x20, 0x1f
-	for len(block) > 0 && block[0]&^prefix == update {
-		size, n := uint64(0), 0
-		if block[0]&prefix == prefix {
-			size, n = binary.Uvarint(block[1:])
-		}
-		largest = max(largest, int(min(size, maxTable-prefix))+int(block[0]&prefix))
-		block = block[1+max(n, 0):]
+// next consumes in up to the end of a frame, and returns that frame, or nil if it goes on.
+func (half *http2Half) next(in *input) (f *h2.Frame, err error) {
+	if half.frames.IsIdle() {
+		half.start = in.time
 	}
-	return largest
+	if len(in.data) > 0 {
+		f, in.data, err = half.frames.Scan(in.data)
+		return f, err
+	}
+	if half.frames.Remaining() == 0 {
+		return nil, h2.ErrMalformed // the header was not captured
+	}
+	_, n := in.take(half.frames.Remaining())
+	return half.frames.Skip(n), nil
 }
 
 // streamMaybeGRPC is the step of a POST with an unknown content type.
@@ -250,6 +130,7 @@ type http2Decoder struct {
 	conn    *conn
 	halves  [2]http2Half
 	headers headers
+	emit    func(hpack.HeaderField) // headers.add, which would allocate for each block
 	streams map[uint32]*exchange
 	// lastStream is the highest ID that has been counted.
 	lastStream uint32
@@ -264,7 +145,9 @@ type http2Decoder struct {
 
 func newHTTP2(c *conn) decoder {
 	c.advice = CaptureAll
-	return &http2Decoder{conn: c, lastAccepted: math.MaxUint32}
+	d := &http2Decoder{conn: c, lastAccepted: math.MaxUint32}
+	d.emit = d.headers.add
+	return d
 }
 
 func (d *http2Decoder) acceptsEarly() bool { return true }
@@ -273,7 +156,7 @@ func (d *http2Decoder) size() int {
 	size := 4*entrySize + len(d.streams)*exchangeSize
 	for i := range d.halves {
 		half := &d.halves[i]
-		size += cap(half.framer.body) + cap(half.block) + 4*half.tableSize
+		size += half.frames.Buffered() + half.table.Buffered()
 	}
 	return size
 }
@@ -282,28 +165,26 @@ func (d *http2Decoder) decode(dir direction, in *input) {
 	if !d.started {
 		var fresh bool
 		in.data, fresh = bytes.CutPrefix(in.data, []byte(http2.ClientPreface))
-		d.halves[toServer] = http2Half{framed: true, missed: !fresh}
+		d.halves[toServer] = newHalf(fresh)
+		d.halves[toServer].framed = true
 		// The server may have begun with its settings, or with the response to an upgrade.
 		silent := fresh && d.conn.position(d.conn.side == Server).offset == 0
-		d.halves[toClient] = http2Half{framed: silent, missed: !silent}
+		d.halves[toClient] = newHalf(silent)
 		d.started = true
 	}
 	half := &d.halves[dir]
 	if !half.framed {
-		half.framed = half.probe.find(in, startsFrame)
+		half.framed = half.probe.find(in, h2.AreFrames)
 	}
 	if !half.framed && half.probe.n == 0 {
 		d.forget(dir)
 	}
 	for half.framed && in.len() > 0 {
-		if dir == toClient && half.framer.isIdle() && d.isEarly(in.data) {
+		if dir == toClient && half.frames.IsIdle() && d.isEarly(in.data) {
 			return
 		}
-		m, r := half.framer.next(in, &frameFormat)
-		if r == exhausted {
-			break
-		}
-		if r != complete || !d.frame(dir, &m, in.time) {
+		f, err := half.next(in)
+		if err != nil || (f != nil && !d.frame(dir, f, in.time)) {
 			d.lose(dir)
 		}
 	}
@@ -312,21 +193,21 @@ func (d *http2Decoder) decode(dir direction, in *input) {
 
 // isEarly reports whether data begins with the response to a request that may yet be seen.
 func (d *http2Decoder) isEarly(data []byte) bool {
-	if d.conn.side != Client || d.skips || len(data) < frameHeaderSize {
+	if d.conn.side != Client || d.skips || len(data) < h2.HeaderSize {
 		return false
 	}
-	h := frameHeader(data)
-	return h.kind() == http2.FrameHeaders && h.stream()%2 == 1 && h.stream() > d.lastStream
+	h := h2.ParseHeader(data)
+	return h.Type == http2.FrameHeaders && h.Stream%2 == 1 && h.Stream > d.lastStream
 }
 
 func (d *http2Decoder) lose(dir direction) {
-	d.halves[dir] = http2Half{}
+	d.halves[dir] = newHalf(false)
 	d.forget(dir)
 }
 
 // forget accounts for frames that were not seen.
 func (d *http2Decoder) forget(dir direction) {
-	d.halves[dir].missed, d.skips = true, true
+	d.skips = true
 	if dir == toClient {
 		d.abandon(StatusLost) // any of the streams may have ended
 	}
@@ -338,61 +219,39 @@ func (d *http2Decoder) forget(dir direction) {
 }
 
 // frame handles a frame that ended now, and reports whether it is valid.
-func (d *http2Decoder) frame(dir direction, m *message, now time.Duration) bool {
-	half, h := &d.halves[dir], frameHeader(m.header)
-	if (h.kind() == http2.FrameContinuation) != (half.opening.header != nil) {
-		return false
-	}
-	x := d.streams[h.stream()]
-	switch h.kind() {
-	case http2.FrameHeaders, http2.FramePushPromise:
-		half.opening = message{header: append(half.openingHeader[:0], h...), length: -frameHeaderSize, start: m.start}
-		fallthrough
-	case http2.FrameContinuation:
-		half.opening.length += int(m.size())
-		if !half.truncated {
-			half.block = append(half.block, headerBlock(m)...)
-			half.truncated = m.truncated() || len(half.block) > maxHeaderBlock
-		}
-		if h.has(http2.FlagHeadersEndHeaders) {
-			return d.endBlock(dir, now)
-		}
-	case http2.FrameData:
-		if x != nil {
-			d.advance(x, dir, m, now)
-		}
-	case http2.FrameRSTStream:
-		if x != nil && len(m.body) == 4 {
-			d.reset(x, dir, http2.ErrCode(binary.BigEndian.Uint32(m.body)), now)
-			delete(d.streams, h.stream())
-		}
-	case http2.FrameGoAway:
-		if dir == toClient && len(m.body) == 8 && http2.ErrCode(binary.BigEndian.Uint32(m.body[4:])) == http2.ErrCodeNo {
-			// The server ignores later streams, and the client repeats them on another connection.
-			// nginx ends each connection so after 1,000 requests.
-			d.lastAccepted = binary.BigEndian.Uint32(m.body)
-			maps.DeleteFunc(d.streams, func(id uint32, _ *exchange) bool { return id > d.lastAccepted })
-		}
+func (d *http2Decoder) frame(dir direction, f *h2.Frame, now time.Duration) bool {
+	switch x := d.streams[f.Stream]; {
+	case f.HasFields():
+		return d.endBlock(dir, f, now)
+	case f.Type == http2.FrameData && x != nil:
+		d.advance(x, dir, f, now)
+	case f.Type == http2.FrameRSTStream && x != nil && !f.Truncated:
+		d.reset(x, dir, http2.ErrCode(f.Number()), now)
+		delete(d.streams, f.Stream)
+	case f.Type == http2.FrameGoAway && dir == toClient && isGraceful(f):
+		// The server ignores later streams, and the client repeats them on another connection.
+		// nginx ends each connection so after 1,000 requests.
+		d.lastAccepted = f.Number()
+		maps.DeleteFunc(d.streams, func(id uint32, _ *exchange) bool { return id > d.lastAccepted })
 	}
 	return true
 }
 
-func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
-	half := &d.halves[dir]
-	err := half.decodeBlock(&d.headers)
-	fields, m := d.headers, half.opening
-	d.headers, half.opening, half.block, half.truncated = headers{}, message{}, half.block[:0], false
-	// Do not keep a large buffer for the life of the connection.
-	if cap(half.block) > defaultTable {
-		half.block = nil
-	}
+// isGraceful reports whether a GOAWAY frame is known to have no error.
+func isGraceful(f *h2.Frame) bool {
+	return len(f.Payload) >= 8 && http2.ErrCode(binary.BigEndian.Uint32(f.Payload[4:])) == http2.ErrCodeNo
+}
+
+func (d *http2Decoder) endBlock(dir direction, f *h2.Frame, now time.Duration) bool {
+	half, id := &d.halves[dir], f.Stream
+	complete, err := half.table.Decode(f, d.emit)
+	fields := d.headers
+	d.headers, fields.incomplete = headers{}, fields.incomplete || !complete
 	if err != nil {
 		return false
 	}
-	h := frameHeader(m.header)
-	id := h.stream()
 	// A server push answers no request. Its block was decoded only to keep the HPACK table in step.
-	if h.kind() == http2.FramePushPromise || id%2 == 0 {
+	if f.Type == http2.FramePushPromise || id%2 == 0 {
 		return true
 	}
 	switch {
@@ -401,7 +260,7 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 		d.lastStream, d.skips = id, false
 		// After a GOAWAY, the server ignores later streams.
 		if id <= d.lastAccepted {
-			d.open(id, &fields, m.start)
+			d.open(id, &fields, half.start)
 		}
 	case id > d.lastStream:
 		// A response on a new stream means that its request was not captured.
@@ -410,9 +269,9 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 	}
 	if x := d.streams[id]; x != nil {
 		if dir == toClient {
-			d.respond(x, &fields, h.has(http2.FlagHeadersEndStream))
+			d.respond(x, &fields, f.EndsStream())
 		}
-		d.advance(x, dir, &m, now)
+		d.advance(x, dir, f, now)
 	}
 	return true
 }
@@ -536,22 +395,21 @@ func setStreamStatus(x *exchange, h *headers, status int, last bool) {
 }
 
 // advance counts a DATA frame or a header block of x.
-func (d *http2Decoder) advance(x *exchange, dir direction, m *message, now time.Duration) {
-	h := frameHeader(m.header)
-	last := h.has(http2.FlagDataEndStream)
+func (d *http2Decoder) advance(x *exchange, dir direction, f *h2.Frame, now time.Duration) {
+	last := f.EndsStream()
 	if dir == toServer {
-		x.RequestBytes += m.size()
+		x.RequestBytes += uint64(f.Size)
 		x.active = now
 		if last && x.wait == indefinite {
 			x.wait = due
 		}
 		return
 	}
-	x.ResponseBytes += m.size()
+	x.ResponseBytes += uint64(f.Size)
 	if last {
 		d.conn.setEnd(&x.Request, now)
 		d.conn.tracker.report(x, now)
-		delete(d.streams, h.stream())
+		delete(d.streams, f.Stream)
 	}
 }
 

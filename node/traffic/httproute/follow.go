@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -28,7 +29,7 @@ type Follower struct {
 	// pending says for each request without a final response whether its method is HEAD.
 	pending []bool
 
-	fromCaller, fromServer frameScanner
+	fromCaller, fromServer h2.Scanner
 	open                   map[uint32]struct{}
 	lastStream             uint32
 }
@@ -38,13 +39,13 @@ func (f *Follower) Output(p []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.protocol == protocolNone {
-		f.identify(p)
+		p = f.identify(p)
 	}
 	switch f.protocol {
 	case protocolHTTP1:
 		f.scan(&f.requests, p, f.onRequest)
 	case protocolHTTP2:
-		f.fromCaller.scan(p, f.onCallerFrame)
+		f.scanFrames(&f.fromCaller, p, f.onCallerFrame)
 	}
 }
 
@@ -59,21 +60,38 @@ func (f *Follower) Input(p []byte) {
 		f.greeted = true
 		fallthrough
 	case protocolHTTP2:
-		f.fromServer.scan(p, f.onServerFrame)
+		f.scanFrames(&f.fromServer, p, f.onServerFrame)
 	}
 }
 
 // Detach completes the interface carrier.Observer.
 func (*Follower) Detach(bool) bool { return false }
 
-func (f *Follower) identify(first []byte) {
+// identify sets the protocol from the caller's first bytes, and returns them without a preface.
+func (f *Follower) identify(first []byte) []byte {
+	rest, isHTTP2 := bytes.CutPrefix(first, []byte(http2Preface))
 	switch {
-	case bytes.HasPrefix(first, []byte(http2Preface)):
-		f.protocol, f.fromCaller.remaining, f.open = protocolHTTP2, len(http2Preface), map[uint32]struct{}{}
+	case isHTTP2:
+		f.protocol, f.open = protocolHTTP2, map[uint32]struct{}{}
 	case f.greeted:
 		f.protocol = protocolOther
 	default:
 		f.protocol, f.responses.Responses = protocolHTTP1, true
+	}
+	return rest
+}
+
+func (f *Follower) scanFrames(s *h2.Scanner, p []byte, onFrame func(h2.Header)) {
+	for len(p) > 0 {
+		frame, rest, err := s.Scan(p)
+		if err != nil {
+			f.protocol = protocolOther
+			return
+		}
+		if frame != nil {
+			onFrame(frame.Header)
+		}
+		p = rest
 	}
 }
 
@@ -109,21 +127,21 @@ func (f *Follower) onResponse(token http1.Token) bool {
 	return true
 }
 
-func (f *Follower) onCallerFrame(header *frame) {
+func (f *Follower) onCallerFrame(header h2.Header) {
 	switch {
-	case header.kind == http2.FrameRSTStream:
-		delete(f.open, header.stream)
-	case header.kind != http2.FrameHeaders || header.stream <= f.lastStream:
+	case header.Type == http2.FrameRSTStream:
+		delete(f.open, header.Stream)
+	case header.Type != http2.FrameHeaders || header.Stream <= f.lastStream:
 	case len(f.open) < maxDivertedStreams:
-		f.open[header.stream], f.lastStream = struct{}{}, header.stream
+		f.open[header.Stream], f.lastStream = struct{}{}, header.Stream
 	default:
 		f.protocol = protocolOther
 	}
 }
 
-func (f *Follower) onServerFrame(header *frame) {
-	if header.kind == http2.FrameRSTStream || header.endsStream() {
-		delete(f.open, header.stream)
+func (f *Follower) onServerFrame(header h2.Header) {
+	if header.Type == http2.FrameRSTStream || header.EndsStream() {
+		delete(f.open, header.Stream)
 	}
 }
 
@@ -137,7 +155,7 @@ func (f *Follower) IsIdle() bool {
 	case protocolHTTP1:
 		return len(f.pending) == 0 && f.requests.IsIdle() && f.responses.IsIdle()
 	case protocolHTTP2:
-		return len(f.open) == 0 && f.fromServer.isBetweenFrames()
+		return len(f.open) == 0 && f.fromServer.IsIdle()
 	}
 	return false
 }
@@ -150,7 +168,7 @@ func (f *Follower) Dismiss(ctx context.Context, conn net.Conn) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
-	case f.protocol == protocolHTTP2 && f.fromServer.isBetweenFrames():
+	case f.protocol == protocolHTTP2 && f.fromServer.IsIdle():
 		_ = conn.SetWriteDeadline(time.Now().Add(lingerTimeout))
 		_ = http2.NewFramer(conn, nil).WriteGoAway(f.lastStream, http2.ErrCodeNo, nil) // the close follows in any case
 		(&serveState{caller: conn}).closeCaller(ctx)
@@ -160,32 +178,4 @@ func (f *Follower) Dismiss(ctx context.Context, conn net.Conn) bool {
 		tunnel.Reset(conn)
 	}
 	return true
-}
-
-// A frameScanner finds the headers of frames in bytes that pass by.
-type frameScanner struct {
-	header [frameHeaderSize]byte
-	// have counts the bytes of an incomplete header, and remaining those of the payload that are still to come.
-	have, remaining int
-	// last has only the parts of a header.
-	last frame
-}
-
-func (s *frameScanner) scan(p []byte, onFrame func(header *frame)) {
-	for len(p) > 0 {
-		skip := min(s.remaining, len(p))
-		n := copy(s.header[s.have:], p[skip:])
-		s.remaining, s.have, p = s.remaining-skip, s.have+n, p[skip+n:]
-		if s.have == frameHeaderSize {
-			s.have, s.remaining = 0, frameLength(s.header[:])
-			s.last = frame{kind: http2.FrameType(s.header[3]), flags: http2.Flags(s.header[4]), stream: frameStream(s.header[:])}
-			onFrame(&s.last)
-		}
-	}
-}
-
-// isBetweenFrames reports whether another frame may follow. None may interrupt a field block.
-func (s *frameScanner) isBetweenFrames() bool {
-	inBlock := (s.last.hasFields() || s.last.kind == http2.FrameContinuation) && !s.last.flags.Has(http2.FlagHeadersEndHeaders)
-	return s.have+s.remaining == 0 && !inBlock
 }

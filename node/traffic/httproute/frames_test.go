@@ -12,6 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+
+	"trivet/internal/http/h2"
 )
 
 // A framePeer is a peer that speaks HTTP/2 frame by frame. It compresses its heads, as real peers do.
@@ -29,7 +31,7 @@ func (p peer) startFrames(preface string, settings ...http2.Setting) framePeer {
 	p.send(preface)
 	fp := framePeer{Framer: http2.NewFramer(p, p), peer: p, block: new(bytes.Buffer), fields: new([]string)}
 	fp.encoder = hpack.NewEncoder(fp.block)
-	fp.decoder = hpack.NewDecoder(defaultTableSize, func(f hpack.HeaderField) {
+	fp.decoder = hpack.NewDecoder(h2.DefaultTableSize, func(f hpack.HeaderField) {
 		if f.Sensitive {
 			f.Name = "!" + f.Name
 		}
@@ -167,7 +169,7 @@ func oddFrames() string {
 	p.encoder.SetMaxDynamicTableSize(4000) // two updates in one block
 	_ = p.WritePushPromise(http2.PushPromiseParam{StreamID: 1, PromiseID: 2, BlockFragment: p.encode("a", "b"), EndHeaders: true})
 	_, _ = p.WritePing(false, [8]byte{1}), p.WriteWindowUpdate(0, 0)
-	_, _ = p.WriteRSTStream(1, 0x1234), p.WriteGoAway(maxStreamID, http2.ErrCodeEnhanceYourCalm, []byte("debug"))
+	_, _ = p.WriteRSTStream(1, 0x1234), p.WriteGoAway(h2.MaxStream, http2.ErrCodeEnhanceYourCalm, []byte("debug"))
 	return out.String()
 }
 
@@ -338,14 +340,14 @@ func TestStalledApplicationDelaysNoDivertedStream(t *testing.T) {
 
 func TestCrowdedCallerIsAskedToReconnect(t *testing.T) {
 	c := startMixed(t, http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1})
-	c.client.expectGoAway(maxStreamID)
+	c.client.expectGoAway(h2.MaxStream)
 }
 
 func TestDivertedUploadsAreBounded(t *testing.T) {
 	c := startStream(t, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 30})
 	c.client.sendHeaders(3, false, request("x-dev", "1")...)
-	for range maxQueued/defaultFrameSize + 1 {
-		_ = c.client.WriteData(3, false, make([]byte, defaultFrameSize))
+	for range maxQueued/h2.DefaultFrameSize + 1 {
+		_ = c.client.WriteData(3, false, make([]byte, h2.DefaultFrameSize))
 	}
 	c.client.expectStatus(3, "503")
 	c.wantEvent(Overloaded)
@@ -357,7 +359,7 @@ func TestShortMemoryCostsOthersNothing(t *testing.T) {
 	c := startStream(t)
 	c.memory.Store(int64(MemoryExhausted))
 	c.client.post(3, "x-dev", "body")
-	c.client.expectGoAway(maxStreamID)
+	c.client.expectGoAway(h2.MaxStream)
 	c.client.expectStatus(3, "503")
 	c.client.post(5, "x-other", "served")
 	c.server.expectData(5, "served")
@@ -378,7 +380,7 @@ func TestHTTP2ConnectionOutlastsInterceptOfPort(t *testing.T) {
 	f.takesAll.Store(false)
 	serveH2C(t, f.app, echo)
 	client.post(3, "x-other", "second")
-	client.expectGoAway(maxStreamID)
+	client.expectGoAway(h2.MaxStream)
 	client.expectData(3, "second")
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"trivet/internal/http/h2"
 	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
@@ -69,7 +70,7 @@ const requestHalf, responseHalf halves = 1, 2
 func (s *serveState) serveHTTP2(ctx context.Context, e *earlyConn, upgraded bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	c := &http2Conn{serveState: s, ctx: ctx, to: s.router.Default(), appStreams: map[uint32]halves{}, lastAllowed: maxStreamID}
+	c := &http2Conn{serveState: s, ctx: ctx, to: s.router.Default(), appStreams: map[uint32]halves{}, lastAllowed: h2.MaxStream}
 	c.changed.L = &c.mu
 	c.caller, c.app = c.newPeer(), c.newPeer()
 	c.app.in.allow(maxFrameSize, maxFieldBlock) // after an upgrade, it knows settings that the router has not seen
@@ -191,7 +192,7 @@ func (c *http2Conn) readCaller(e *earlyConn) {
 	}
 	err := in.fill(len(http2Preface))
 	if err == nil && string(in.buffered()[:len(http2Preface)]) != http2Preface {
-		err = errBadFrame
+		err = h2.ErrMalformed
 	}
 	if err == nil {
 		c.update(func() { c.app.write([]byte(http2Preface[sent:])) })
@@ -261,7 +262,7 @@ func (c *http2Conn) awaitRoomLocked(p *http2Peer) {
 // copyRest passes on the input of src that is not made of readable frames, for dst to judge. err is
 // what reading the next frame has returned. The result says how the input has ended.
 func (c *http2Conn) copyRest(dst, src *http2Peer, err error) ending {
-	unreadable := errors.Is(err, errBadFrame)
+	unreadable := errors.Is(err, h2.ErrMalformed)
 	if unreadable {
 		c.router.Observe(PassedUnparsed)
 	}
@@ -374,13 +375,13 @@ func (c *http2Conn) greetLocked(settings ...http2.Setting) {
 }
 
 func (c *http2Conn) fromCallerLocked(f *frame) {
-	isNew := f.stream > c.lastStream && f.stream%2 == 1
-	switch _, isApps := c.appStreams[f.stream]; {
-	case f.stream == 0:
+	isNew := f.Stream > c.lastStream && f.Stream%2 == 1
+	switch _, isApps := c.appStreams[f.Stream]; {
+	case f.Stream == 0:
 		c.controlFromCallerLocked(f)
-	case isNew && f.kind == http2.FrameHeaders:
+	case isNew && f.Type == http2.FrameHeaders:
 		c.openLocked(f)
-	case isApps || isNew || f.stream%2 == 0 || !c.isMixed():
+	case isApps || isNew || f.Stream%2 == 0 || !c.isMixed():
 		c.trackLocked(f, requestHalf)
 		c.passLocked(c.app, f)
 	default:
@@ -391,22 +392,22 @@ func (c *http2Conn) fromCallerLocked(f *frame) {
 
 func (c *http2Conn) controlFromCallerLocked(f *frame) {
 	switch {
-	case f.kind == http2.FrameSettings && f.isAck() && c.dropCallerAck:
+	case f.Type == http2.FrameSettings && f.IsAck() && c.dropCallerAck:
 		c.dropCallerAck = false
 		return
-	case f.kind == http2.FrameSettings && !f.isAck():
+	case f.Type == http2.FrameSettings && !f.IsAck():
 		c.caller.applySettings(f)
 		if c.alone {
 			c.acked = true
-			c.caller.send(f.kind, http2.FlagSettingsAck, 0, nil)
+			c.caller.send(f.Type, http2.FlagSettingsAck, 0, nil)
 		}
-	case f.kind == http2.FramePing && !f.isAck() && (c.alone || c.explainsPing || len(c.streams) > 0):
+	case f.Type == http2.FramePing && !f.IsAck() && (c.alone || c.explainsPing || len(c.streams) > 0):
 		// gRPC servers end a connection for pings that their own streams do not explain.
 		c.explainsPing = false
-		c.caller.send(f.kind, http2.FlagPingAck, 0, f.payload)
+		c.caller.send(f.Type, http2.FlagPingAck, 0, f.Payload)
 		return
-	case f.kind == http2.FrameWindowUpdate:
-		n := int(f.number())
+	case f.Type == http2.FrameWindowUpdate:
+		n := int(f.Number())
 		repaid := min(n, c.debt)
 		c.caller.window, c.debt = c.caller.window+n, c.debt-repaid
 		c.changed.Broadcast()
@@ -423,17 +424,17 @@ func (c *http2Conn) openLocked(f *frame) {
 	if c.lastStream == 0 {
 		c.changed.Broadcast() // for goOnWithoutApp
 	}
-	c.lastStream = f.stream
+	c.lastStream = f.Stream
 	if c.isShed() || c.memoryLevel() >= MemoryLow {
 		c.askToReconnectLocked()
 	}
 	// The caller will send a stream beyond lastAllowed again, and the application ignores it.
-	if f.stream <= c.lastAllowed {
+	if f.Stream <= c.lastAllowed {
 		if d := c.route(f); d.To != c.to && !c.unchecked {
 			c.divertLocked(f, d)
 			return
 		}
-		c.appStreams[f.stream] = requestHalf | responseHalf
+		c.appStreams[f.Stream] = requestHalf | responseHalf
 		c.trackLocked(f, requestHalf)
 	}
 	c.passLocked(c.app, f)
@@ -442,19 +443,19 @@ func (c *http2Conn) openLocked(f *frame) {
 // trackLocked notes what a frame in the given direction ends of a stream of the application.
 func (c *http2Conn) trackLocked(f *frame, half halves) {
 	switch {
-	case f.kind == http2.FrameRSTStream, f.endsStream() && c.appStreams[f.stream]&^half == 0:
-		delete(c.appStreams, f.stream)
-	case f.endsStream():
-		c.appStreams[f.stream] &^= half
-	case f.kind == http2.FramePushPromise && half == responseHalf:
-		c.appStreams[f.number()] = responseHalf
+	case f.Type == http2.FrameRSTStream, f.EndsStream() && c.appStreams[f.Stream]&^half == 0:
+		delete(c.appStreams, f.Stream)
+	case f.EndsStream():
+		c.appStreams[f.Stream] &^= half
+	case f.Type == http2.FramePushPromise && half == responseHalf:
+		c.appStreams[f.Number()] = responseHalf
 	}
 }
 
 // passLocked forwards a frame between the caller and the application.
 func (c *http2Conn) passLocked(to *http2Peer, f *frame) {
-	if f.hasFields() && c.isMixed() {
-		to.sendBlock(f.kind, f.flags, f.stream, encodeFields(f.payload, f.fields))
+	if f.HasFields() && c.isMixed() {
+		to.sendBlock(f.Type, f.Flags, f.Stream, h2.EncodeFields(f.Payload, f.fields))
 	} else {
 		to.write(f.raw)
 	}
@@ -463,24 +464,24 @@ func (c *http2Conn) passLocked(to *http2Peer, f *frame) {
 func (c *http2Conn) fromAppLocked(f *frame) {
 	defer c.trackLocked(f, responseHalf)
 	switch {
-	case f.kind == http2.FrameSettings && !f.isAck():
+	case f.Type == http2.FrameSettings && !f.IsAck():
 		c.app.applySettings(f)
 		c.caller.in.allow(c.app.frameSize, c.app.tableSize)
 		c.greeted = true
 		defer c.sendNoticeLocked()
-	case f.kind == http2.FrameSettings && c.dropAppAck:
+	case f.Type == http2.FrameSettings && c.dropAppAck:
 		c.dropAppAck = false
 		return
-	case f.kind == http2.FrameSettings:
+	case f.Type == http2.FrameSettings:
 		c.acked = true
-	case f.kind == http2.FrameGoAway:
+	case f.Type == http2.FrameGoAway:
 		c.passGoAwayLocked(f)
 		return
-	case f.kind == http2.FrameData && c.debt > 0 && f.flowSize() > c.caller.window:
+	case f.Type == http2.FrameData && c.debt > 0 && f.Length > c.caller.window:
 		c.passInPiecesLocked(f)
 		return
-	case f.kind == http2.FrameData:
-		c.caller.window -= f.flowSize()
+	case f.Type == http2.FrameData:
+		c.caller.window -= f.Length
 	}
 	c.passLocked(c.caller, f)
 }
@@ -488,8 +489,8 @@ func (c *http2Conn) fromAppLocked(f *frame) {
 // passInPiecesLocked forwards data of the application as the caller's window allows.
 func (c *http2Conn) passInPiecesLocked(f *frame) {
 	c.appWaits = true
-	for rest := f.payload; c.caller.ending == endNotYet && !c.caller.readEnded; {
-		n := c.caller.sendData(f.flags, f.stream, rest, len(rest))
+	for rest := f.Payload; c.caller.ending == endNotYet && !c.caller.readEnded; {
+		n := c.caller.sendData(f.Flags, f.Stream, rest, len(rest))
 		if n == len(rest) {
 			break
 		}
@@ -499,17 +500,17 @@ func (c *http2Conn) passInPiecesLocked(f *frame) {
 		}
 	}
 	c.appWaits = false
-	padding := f.flowSize() - len(f.payload) // which the caller has not seen, and will not give back
+	padding := f.Length - len(f.Payload) // which the caller has not seen, and will not give back
 	c.app.sendCredit(0, padding)
-	c.app.sendCredit(f.stream, padding)
+	c.app.sendCredit(f.Stream, padding)
 }
 
 // passGoAwayLocked forwards the application's GOAWAY frame. That must not disown diverted streams, which the
 // caller would then send again, so the application's streams among them are refused one by one.
 func (c *http2Conn) passGoAwayLocked(f *frame) {
-	last := f.number()
+	last := f.Number()
 	if c.isMixed() {
-		c.sendGoAwayLocked(max(last, c.lastDiverted), f.payload[4:])
+		c.sendGoAwayLocked(max(last, c.lastDiverted), f.Payload[4:])
 	} else {
 		c.lastAllowed, c.toldToLeave = last, true
 		c.caller.write(f.raw)
@@ -552,7 +553,7 @@ func (c *http2Conn) askToReconnectLocked() {
 // already on its way (RFC 9113, section 6.8).
 func (c *http2Conn) sendNoticeLocked() {
 	if c.leaving && c.greeted && !c.toldToLeave {
-		c.sendGoAwayLocked(maxStreamID, encodeNumber(uint32(http2.ErrCodeNo)))
+		c.sendGoAwayLocked(h2.MaxStream, encodeNumber(uint32(http2.ErrCodeNo)))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
 )
@@ -83,7 +84,7 @@ func (f *flow) isDone() bool { return f.ended && len(f.queue) == 0 }
 
 // route decides about the request that f opens.
 func (c *http2Conn) route(f *frame) Decision {
-	if n := len(f.fields); n > http1.MaxFields || fieldListSize(f.fields)-n*fieldOverhead > http1.MaxHead {
+	if n := len(f.fields); n > http1.MaxFields || fieldListSize(f.fields)-n*h2.FieldOverhead > http1.MaxHead {
 		c.router.Observe(PassedLong)
 		return Decision{To: c.router.Default()}
 	}
@@ -93,24 +94,8 @@ func (c *http2Conn) route(f *frame) Decision {
 		text = append(text, s...)
 		return text[len(text)-len(s):]
 	}
-	var cookies []string
 	for _, field := range f.fields {
-		switch field.Name {
-		case ":method":
-			req.Method = store(field.Value)
-		case ":path":
-			req.Target = store(field.Value)
-		case ":authority":
-			req.Fields = append(req.Fields, http1.Field{Name: store("host"), Value: store(field.Value)})
-		case ":scheme", ":protocol":
-		case "cookie": // a client may split it (RFC 9113, section 8.2.3)
-			cookies = append(cookies, field.Value)
-		default:
-			req.Fields = append(req.Fields, http1.Field{Name: store(field.Name), Value: store(field.Value)})
-		}
-	}
-	if cookies != nil {
-		req.Fields = append(req.Fields, http1.Field{Name: store("cookie"), Value: store(strings.Join(cookies, "; "))})
+		req.AddHTTP2Field(http1.Field{Name: store(field.Name), Value: store(field.Value)})
 	}
 	if cap(text) <= keptText {
 		c.text = text
@@ -118,9 +103,6 @@ func (c *http2Conn) route(f *frame) Decision {
 	defer req.Reset()
 	return c.router.Route(req)
 }
-
-// fieldOverhead is the bytes that the size of a field list counts for each field (RFC 9113, section 6.5.2).
-const fieldOverhead = 32
 
 func fieldListSize(fields []hpack.HeaderField) (size int) {
 	for _, field := range fields {
@@ -134,22 +116,22 @@ func (c *http2Conn) divertLocked(f *frame, d Decision) {
 	if c.streams == nil {
 		c.streams, c.links = map[uint32]*stream{}, map[Destination]*link{}
 	}
-	c.lastDiverted = f.stream
+	c.lastDiverted = f.Stream
 	c.greetLocked()
 	if !d.Diverted && c.router.IsApplication(d.To) {
 		c.askToReconnectLocked() // a new connection would be the application's own
 	}
 	switch {
-	case len(f.payload) > 0 && f.number() == f.stream: // it depends on itself
-		c.caller.sendReset(f.stream, http2.ErrCodeProtocol)
+	case len(f.Payload) > 0 && f.Number() == f.Stream: // it depends on itself
+		c.caller.sendReset(f.Stream, http2.ErrCodeProtocol)
 		return
 	case len(c.streams) >= min(c.app.maxStreams, 2*maxDivertedStreams): // the latter if the caller does not read its refusals
-		c.caller.sendReset(f.stream, http2.ErrCodeRefusedStream)
+		c.caller.sendReset(f.Stream, http2.ErrCodeRefusedStream)
 		return
 	}
 	mediaType, _, _ := strings.Cut(f.field("content-type"), "+")
-	s := &stream{id: f.stream, isHEAD: f.field(":method") == http.MethodHead, isGRPC: mediaType == "application/grpc"}
-	s.request.ended = f.endsStream()
+	s := &stream{id: f.Stream, isHEAD: f.field(":method") == http.MethodHead, isGRPC: mediaType == "application/grpc"}
+	s.request.ended = f.EndsStream()
 	c.streams[s.id] = s
 	if len(c.streams) > maxDivertedStreams || c.memoryLevel() == MemoryExhausted {
 		c.refuseLocked(s)
@@ -157,7 +139,7 @@ func (c *http2Conn) divertLocked(f *frame, d Decision) {
 	}
 	s.link = c.linkLocked(d)
 	s.link.streams++
-	c.queueLocked(s, &s.request, f.kind, f.flags, encodeFields(nil, f.fields))
+	c.queueLocked(s, &s.request, f.Type, f.Flags, h2.EncodeFields(nil, f.fields))
 	if !s.request.ended {
 		c.caller.sendCredit(s.id, defaultWindow-c.app.streamWindow) // the application may start its streams with none
 	}
@@ -187,32 +169,32 @@ func (c *http2Conn) relieveCrowding() {
 
 // divertedFromCallerLocked handles a frame of a stream that is diverted or closed.
 func (c *http2Conn) divertedFromCallerLocked(f *frame) {
-	if f.kind == http2.FrameData {
+	if f.Type == http2.FrameData {
 		// The connection's window is the application's, and a breakpoint must not use it up.
-		c.caller.sendCredit(0, f.flowSize())
+		c.caller.sendCredit(0, f.Length)
 	}
-	s := c.streams[f.stream]
+	s := c.streams[f.Stream]
 	switch {
-	case f.kind == http2.FrameHeaders && f.field(":method") != "" && (s == nil || s.request.ended):
+	case f.Type == http2.FrameHeaders && f.field(":method") != "" && (s == nil || s.request.ended):
 		c.closeLocked(http2.ErrCodeProtocol) // a new request with an old ID
-	case s == nil && f.kind == http2.FrameData:
-		c.caller.sendReset(f.stream, http2.ErrCodeStreamClosed)
+	case s == nil && f.Type == http2.FrameData:
+		c.caller.sendReset(f.Stream, http2.ErrCodeStreamClosed)
 	case s == nil:
-	case f.kind == http2.FrameRSTStream:
-		c.removeLocked(s, http2.ErrCode(f.number()))
-	case f.kind == http2.FrameWindowUpdate:
-		c.creditResponseLocked(s, int(f.number()))
-	case f.kind != http2.FrameData && f.kind != http2.FrameHeaders:
+	case f.Type == http2.FrameRSTStream:
+		c.removeLocked(s, http2.ErrCode(f.Number()))
+	case f.Type == http2.FrameWindowUpdate:
+		c.creditResponseLocked(s, int(f.Number()))
+	case f.Type != http2.FrameData && f.Type != http2.FrameHeaders:
 	case s.request.ended:
 		c.abortStreamLocked(s, http2.ErrCodeStreamClosed)
 	case s.link == nil:
-		s.request.ended = f.endsStream()
-	case f.kind == http2.FrameHeaders:
-		c.queueLocked(s, &s.request, f.kind, f.flags, encodeFields(nil, f.fields))
+		s.request.ended = f.EndsStream()
+	case f.Type == http2.FrameHeaders:
+		c.queueLocked(s, &s.request, f.Type, f.Flags, h2.EncodeFields(nil, f.fields))
 		c.limitQueuedLocked(s)
 	default:
-		c.caller.sendCredit(s.id, f.flowSize()-len(f.payload))
-		c.queueLocked(s, &s.request, f.kind, f.flags, bytes.Clone(f.payload))
+		c.caller.sendCredit(s.id, f.Length-len(f.Payload))
+		c.queueLocked(s, &s.request, f.Type, f.Flags, bytes.Clone(f.Payload))
 		c.limitQueuedLocked(s)
 	}
 }
@@ -268,7 +250,7 @@ func (c *http2Conn) failLocked(s *stream, status int, text string) {
 	c.detachLocked(s, http2.ErrCodeCancel)
 	text = "trivet: " + text
 	respond := func(flags http2.Flags, fields ...hpack.HeaderField) {
-		c.queueLocked(s, &s.response, http2.FrameHeaders, flags, encodeFields(nil, fields))
+		c.queueLocked(s, &s.response, http2.FrameHeaders, flags, h2.EncodeFields(nil, fields))
 	}
 	switch {
 	case s.response.ended:

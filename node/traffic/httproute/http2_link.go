@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"trivet/internal/http/h2"
 )
 
 // The flow-control windows of a diverted response and of its link, in bytes. They suit the round trip of a tunnel.
@@ -117,27 +119,27 @@ func (c *http2Conn) failBadGatewayLocked(s *stream) {
 }
 
 func (c *http2Conn) fromLinkLocked(l *link, f *frame) {
-	if f.kind == http2.FrameData {
-		l.owed += f.flowSize()
+	if f.Type == http2.FrameData {
+		l.owed += f.Length
 	}
 	if l.owed > linkWindow/2 {
 		l.sendCredit(0, l.owed)
 		l.owed = 0
 	}
-	switch s := c.streams[f.stream]; {
+	switch s := c.streams[f.Stream]; {
 	case s != nil && s.link == l && s.started:
 		c.respondLocked(s, f)
-	case f.stream != 0:
+	case f.Stream != 0:
 		// The stream has ended.
-	case f.kind == http2.FrameSettings && !f.isAck():
+	case f.Type == http2.FrameSettings && !f.IsAck():
 		l.applySettings(f)
-		l.send(f.kind, http2.FlagSettingsAck, 0, nil)
-	case f.kind == http2.FramePing && !f.isAck():
-		l.send(f.kind, http2.FlagPingAck, 0, f.payload)
-	case f.kind == http2.FrameWindowUpdate:
-		l.window += int(f.number())
-	case f.kind == http2.FrameGoAway:
-		c.refuseAfterLocked(l, f.number())
+		l.send(f.Type, http2.FlagSettingsAck, 0, nil)
+	case f.Type == http2.FramePing && !f.IsAck():
+		l.send(f.Type, http2.FlagPingAck, 0, f.Payload)
+	case f.Type == http2.FrameWindowUpdate:
+		l.window += int(f.Number())
+	case f.Type == http2.FrameGoAway:
+		c.refuseAfterLocked(l, f.Number())
 	}
 }
 
@@ -156,21 +158,21 @@ func (c *http2Conn) refuseAfterLocked(l *link, last uint32) {
 // could end the whole connection.
 func (c *http2Conn) respondLocked(s *stream, f *frame) {
 	switch {
-	case f.kind == http2.FrameWindowUpdate:
-		s.request.credit += int(f.number())
-	case f.kind == http2.FrameRSTStream:
+	case f.Type == http2.FrameWindowUpdate:
+		s.request.credit += int(f.Number())
+	case f.Type == http2.FrameRSTStream:
 		isOver := s.response.ended && s.request.ended // for the caller
 		c.releaseLocked(s)
 		if !isOver {
-			c.resetLocked(s, http2.ErrCode(f.number()))
+			c.resetLocked(s, http2.ErrCode(f.Number()))
 		}
 		c.removeIfDoneLocked(s)
-	case s.response.ended, f.kind != http2.FrameData && f.kind != http2.FrameHeaders:
-	case f.kind == http2.FrameData && s.answered:
-		s.link.sendCredit(s.id, f.flowSize()-len(f.payload))
-		c.queueLocked(s, &s.response, f.kind, f.flags, bytes.Clone(f.payload))
+	case s.response.ended, f.Type != http2.FrameData && f.Type != http2.FrameHeaders:
+	case f.Type == http2.FrameData && s.answered:
+		s.link.sendCredit(s.id, f.Length-len(f.Payload))
+		c.queueLocked(s, &s.response, f.Type, f.Flags, bytes.Clone(f.Payload))
 		c.limitQueuedLocked(s)
-	case f.kind == http2.FrameData, s.answered && !f.endsStream(), fieldListSize(f.fields) > c.caller.maxFieldList:
+	case f.Type == http2.FrameData, s.answered && !f.EndsStream(), fieldListSize(f.fields) > c.caller.maxFieldList:
 		c.failBadGatewayLocked(s)
 	default:
 		fields, isFinal := f.fields, !s.answered && !strings.HasPrefix(f.field(":status"), "1")
@@ -178,7 +180,7 @@ func (c *http2Conn) respondLocked(s *stream, f *frame) {
 			fields = makeFieldsPrivate(fields)
 		}
 		s.answered = s.answered || isFinal
-		c.queueLocked(s, &s.response, f.kind, f.flags, encodeFields(nil, fields))
+		c.queueLocked(s, &s.response, f.Type, f.Flags, h2.EncodeFields(nil, fields))
 		c.limitQueuedLocked(s)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
-	"golang.org/x/net/http2/hpack"
 
+	"trivet/internal/http/h2"
 	"trivet/tunnel"
 )
 
@@ -65,7 +65,7 @@ func (p *http2Peer) Read(b []byte) (int, error) {
 
 func (p *http2Peer) applySettings(f *frame) {
 	p.hasSettings = true
-	for setting := range slices.Chunk(f.payload, settingSize) {
+	for setting := range slices.Chunk(f.Payload, h2.SettingSize) {
 		value := int(min(binary.BigEndian.Uint32(setting[2:]), math.MaxInt32))
 		switch http2.SettingID(binary.BigEndian.Uint16(setting)) {
 		case http2.SettingInitialWindowSize:
@@ -118,10 +118,8 @@ func (p *http2Peer) send(kind http2.FrameType, flags http2.Flags, stream uint32,
 	if p.opaque {
 		return
 	}
-	n := len(payload)
-	header := [frameHeaderSize]byte{byte(n >> 16), byte(n >> 8), byte(n), byte(kind), byte(flags)}
-	binary.BigEndian.PutUint32(header[5:], stream)
-	p.write(header[:])
+	header := h2.Header{Length: len(payload), Type: kind, Flags: flags, Stream: stream}
+	p.write(header.Append(make([]byte, 0, h2.HeaderSize)))
 	p.write(payload)
 }
 
@@ -147,9 +145,9 @@ func (p *http2Peer) sendCredit(stream uint32, n int) {
 // sendBlock sends a frame with fields, and as many CONTINUATION frames as the payload needs.
 func (p *http2Peer) sendBlock(kind http2.FrameType, flags http2.Flags, stream uint32, payload []byte) {
 	flags &^= http2.FlagHeadersEndHeaders | http2.FlagHeadersPadded
-	for len(payload) > defaultFrameSize {
-		p.send(kind, flags, stream, payload[:defaultFrameSize])
-		kind, flags, payload = http2.FrameContinuation, 0, payload[defaultFrameSize:]
+	for len(payload) > h2.DefaultFrameSize {
+		p.send(kind, flags, stream, payload[:h2.DefaultFrameSize])
+		kind, flags, payload = http2.FrameContinuation, 0, payload[h2.DefaultFrameSize:]
 	}
 	p.send(kind, flags|http2.FlagHeadersEndHeaders, stream, payload)
 }
@@ -157,7 +155,7 @@ func (p *http2Peer) sendBlock(kind http2.FrameType, flags http2.Flags, stream ui
 // sendData sends up to limit bytes of data, within the connection's window, and returns how many.
 // flags go with the last byte.
 func (p *http2Peer) sendData(flags http2.Flags, stream uint32, data []byte, limit int) int {
-	n := max(0, min(len(data), limit, p.window, defaultFrameSize))
+	n := max(0, min(len(data), limit, p.window, h2.DefaultFrameSize))
 	switch {
 	case n == len(data):
 		p.send(http2.FrameData, flags&http2.FlagDataEndStream, stream, data)
@@ -169,19 +167,6 @@ func (p *http2Peer) sendData(flags http2.Flags, stream uint32, data []byte, limi
 }
 
 func encodeNumber(n uint32) []byte { return binary.BigEndian.AppendUint32(make([]byte, 0, 4), n) }
-
-// encodeFields returns prefix followed by a field block. The block empties the receiver's table and adds
-// nothing to it, so blocks can be sent in any order, whatever the receiver's settings.
-func encodeFields(prefix []byte, fields []hpack.HeaderField) []byte {
-	const usualSize = 256
-	block := bytes.NewBuffer(append(make([]byte, 0, usualSize), prefix...))
-	encoder := hpack.NewEncoder(block)
-	encoder.SetMaxDynamicTableSize(0)
-	for _, field := range fields {
-		_ = encoder.WriteField(field) // a Buffer takes everything
-	}
-	return block.Bytes()
-}
 
 // writeOutput writes what is queued for p until that ends, and returns how it does.
 func (c *http2Conn) writeOutput(p *http2Peer) ending {

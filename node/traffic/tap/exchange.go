@@ -128,7 +128,7 @@ func (x *exchange) selectTaps() {
 	x.outcome.GRPC = x.http2 && bytes.Contains(head, []byte("\ncontent-type: application/grpc"))
 	isUnproven := c.mirror.Pairing() == httpwatch.Unproven
 	if c.mayProbe || isUnproven || slices.ContainsFunc(candidates, func(t *Tap) bool { return t.Filter != nil }) {
-		parseHead(&r.request, head)
+		x.parseHead(&r.request)
 	}
 	c.callerWaits = isUnproven && cannotPipeline(&r.request)
 	if c.mayProbe && r.cfg.Probes.IsProbeRequest(&r.request, c.Caller, c.Server) {
@@ -146,33 +146,16 @@ func (x *exchange) selectTaps() {
 	x.finishIfDone()
 }
 
-// parseHead fills req from a head in the form of the parts. It accepts whatever a server may have.
-func parseHead(req *http1.Request, head []byte) {
-	req.Reset()
-	line, rest, _ := bytes.Cut(head, []byte("\n"))
-	req.Method, line, _ = bytes.Cut(line, []byte(" "))
-	req.Target = bytes.TrimSpace(line[:max(bytes.LastIndexByte(line, ' '), 0)])
-	for line := range bytes.Lines(rest) {
-		colon := 1 + bytes.IndexByte(line[1:], ':') // the name of a pseudo-header begins with one
-		if colon == 0 || len(req.Fields) == http1.MaxFields {
-			continue
-		}
-		field := http1.Field{Name: line[:colon], Value: bytes.TrimSpace(line[colon+1:])}
-		switch string(field.Name) {
-		case ":method":
-			req.Method = field.Value
-		case ":path":
-			req.Target = field.Value
-		case ":authority":
-			req.Fields = append(req.Fields, http1.Field{Name: hostName, Value: field.Value})
-		case ":scheme":
-		default:
-			req.Fields = append(req.Fields, field)
-		}
+// parseHead fills req from the request's head, as the router would.
+func (x *exchange) parseHead(req *http1.Request) {
+	if x.http2 {
+		req.ParseHTTP2(x.parts[requestHead])
+	} else {
+		_ = req.Parse(x.parts[requestHead]) // a server may accept a head whose framing is ambiguous
 	}
 }
 
-var hostName, newline = []byte("host"), []byte("\n")
+var newline = []byte("\n")
 
 func (x *exchange) writeLine(part int, line []byte) {
 	x.write(part, line)

@@ -109,7 +109,7 @@ func discardResponse(conn io.Reader, toHEAD bool) error {
 func sendHTTP2(head []byte) sendFunc {
 	return func(ctx context.Context, conn net.Conn, data *queue) error {
 		var parsed http1.Request
-		parseHead(&parsed, head)
+		parsed.ParseHTTP2(head)
 		header := toHeader(parsed.Fields)
 		req := &http.Request{
 			Method: string(parsed.Method), URL: &url.URL{Scheme: "http", Host: "wiretap", Opaque: string(parsed.Target)},
@@ -155,7 +155,7 @@ func (b bodyWithTrailer) Read(p []byte) (int, error) {
 	n, err := b.queue.Read(p)
 	if errors.Is(err, io.EOF) {
 		var parsed http1.Request
-		parseHead(&parsed, append([]byte("\n"), b.getTrailer()...))
+		parsed.ParseHTTP2(b.getTrailer())
 		maps.Copy(b.trailer, toHeader(parsed.Fields))
 	}
 	return n, err
