@@ -2,7 +2,8 @@
 //
 // [Serve] detects the protocol. HTTP/1.x is forwarded byte for byte, and HTTP/2 without
 // TLS frame by frame. Any other protocol is spliced to the default destination.
-// Connections to destinations are dialed on demand and never shared between callers.
+// Connections to destinations are dialed on demand and never shared between callers. They last as long
+// as the caller's own, because a login can belong to a connection.
 //
 // The default destination is transparent. It gets what the router cannot parse, together with
 // the rest of that connection, and judges it. When it closes or resets its connection, the
@@ -15,7 +16,7 @@
 //
 // There are no response timeouts, because a destination may be stopped in a debugger.
 // Over HTTP/2, such a destination can use up neither the connection's flow-control
-// window nor its streams.
+// window nor its streams: the diverted requests beyond their share get status 503.
 //
 // The router adds no timeout: it waits for as long as the caller and the destination do. A
 // head that is too large or too slow to be routed goes to the default destination as it arrives,

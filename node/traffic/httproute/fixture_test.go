@@ -29,9 +29,9 @@ type fixture struct {
 	// shed is the result of Options.Shed. While appStalled is set, dials of app wait.
 	shed, appStalled atomic.Bool
 	// takesAll makes dev the default destination.
-	takesAll     atomic.Bool
-	stalledDials atomic.Int64
-	drain        chan struct{}
+	takesAll        atomic.Bool
+	stalledDials    atomic.Int64
+	drain, lastCall chan struct{}
 	// beforeRoute, if set, can delay a request.
 	beforeRoute     atomic.Pointer[func()]
 	closeIdle, stop context.CancelFunc
@@ -41,7 +41,7 @@ type fixture struct {
 }
 
 func newFixture(t testing.TB) *fixture {
-	f := &fixture{t: t, front: listen(t), app: listen(t), dev: listen(t), drain: make(chan struct{})}
+	f := &fixture{t: t, front: listen(t), app: listen(t), dev: listen(t), drain: make(chan struct{}), lastCall: make(chan struct{})}
 	ctx, stop := context.WithCancel(context.Background())
 	idle, closeIdle := context.WithCancel(context.Background())
 	f.stop, f.closeIdle = stop, closeIdle
@@ -51,7 +51,7 @@ func newFixture(t testing.TB) *fixture {
 			wg.Go(func() {
 				Serve(ctx, conn, f, Options{
 					Memory: func() MemoryLevel { return MemoryLevel(f.memory.Load()) },
-					Shed:   f.shed.Load, Drain: f.drain, CloseIdle: idle, IdleTimeout: &f.idleTimeout,
+					Shed:   f.shed.Load, Drain: f.drain, LastCall: f.lastCall, CloseIdle: idle, IdleTimeout: &f.idleTimeout,
 				})
 			})
 		}

@@ -81,6 +81,10 @@ func (p framePeer) await(kind http2.FrameType) http2.Frame {
 		if h := frame.Header(); h.Type == kind && h.Length > 0 {
 			return frame
 		}
+		// Some callers fail their queued requests on any such frame.
+		if f, ok := frame.(*http2.GoAwayFrame); ok {
+			p.t.Fatalf("await %v: got %v", kind, f)
+		}
 	}
 }
 
@@ -338,11 +342,6 @@ func TestStalledApplicationDelaysNoDivertedStream(t *testing.T) {
 	}
 }
 
-func TestCrowdedCallerIsAskedToReconnect(t *testing.T) {
-	c := startMixed(t, http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1})
-	c.client.expectGoAway(h2.MaxStream)
-}
-
 func TestDivertedUploadsAreBounded(t *testing.T) {
 	c := startStream(t, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 30})
 	c.client.sendHeaders(3, false, request("x-dev", "1")...)
@@ -359,7 +358,6 @@ func TestShortMemoryCostsOthersNothing(t *testing.T) {
 	c := startStream(t)
 	c.memory.Store(int64(MemoryExhausted))
 	c.client.post(3, "x-dev", "body")
-	c.client.expectGoAway(h2.MaxStream)
 	c.client.expectStatus(3, "503")
 	c.client.post(5, "x-other", "served")
 	c.server.expectData(5, "served")
@@ -380,8 +378,8 @@ func TestHTTP2ConnectionOutlastsInterceptOfPort(t *testing.T) {
 	f.takesAll.Store(false)
 	serveH2C(t, f.app, echo)
 	client.post(3, "x-other", "second")
-	client.expectGoAway(h2.MaxStream)
 	client.expectData(3, "second")
+	client.expectGoAway(h2.MaxStream)
 }
 
 // It is not parallel, because it measures the process. That includes the caller and the application.

@@ -17,16 +17,8 @@ import (
 	"trivet/tunnel"
 )
 
-const (
-	// maxPipelined limits the requests of a caller that await a response. Further
-	// requests stay unread.
-	maxPipelined = 128
-	// maxBackendIdle is the idle time after which a backend is replaced. It is below the idle
-	// timeout of common servers (Gunicorn's is 2 s), so that a request never crosses the server's
-	// close. It does not apply while the caller stays with the default destination, whose idle
-	// time is then the caller's own.
-	maxBackendIdle = time.Second
-)
+// maxPipelined limits the requests of a caller that await a response. Further requests stay unread.
+const maxPipelined = 128
 
 // cutShort stands for a head that the caller has not finished before it closed. It is not reported.
 const cutShort Event = "cut_short"
@@ -250,8 +242,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *ba
 		return nil
 	}
 	// A pipelined request follows the pending requests, which keeps the responses in order.
-	// A diverted request always takes the switch, because that is where maxBackendIdle applies.
-	if len(c.pending) == 0 && !c.final && (c.current == nil || c.current.to != d.To || d.Diverted || !c.mayReuseLocked(c.current)) {
+	if len(c.pending) == 0 && !c.final && (c.current == nil || c.current.to != d.To || !c.mayReuseLocked(c.current)) {
 		c.switchBackendLocked(ctx, d, early)
 	}
 	req := &c.req
@@ -293,7 +284,7 @@ func (c *http1Conn) mayReuseLocked(b *backend) bool {
 // switchBackendLocked sets c.current. It releases the mutex to dial.
 func (c *http1Conn) switchBackendLocked(ctx context.Context, d Decision, early *earlyConn) {
 	for to, b := range c.backends {
-		if !c.mayReuseLocked(b) || time.Since(b.idleSince) > maxBackendIdle {
+		if !b.isUsable() || (to == d.To && !c.mayReuseLocked(b)) {
 			b.dropped = true
 			_ = b.conn.Close()
 			delete(c.backends, to)

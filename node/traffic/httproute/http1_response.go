@@ -17,7 +17,7 @@ import (
 // explainBadGateway returns the text of a 502 response. A node cannot tell why a diverted request failed.
 func explainBadGateway(diverted bool) string {
 	if diverted {
-		return "an intercept took this request, but it has ended, nothing is listening on its local port, " +
+		return "an intercept took this request, but it has ended or lost its connection, nothing is listening on its local port, " +
 			"or the program there sent no valid response"
 	}
 	return "the application sent no valid response"
@@ -46,10 +46,11 @@ type backend struct {
 	// The http1Conn's mutex guards the remaining fields.
 	diverted  bool      // as in the decision about its latest request
 	dropped   bool      // the router has closed conn, and the caller's connection goes on
+	spent     bool      // the server has announced its close, and the caller's connection goes on
 	idleSince time.Time // the end of its latest response, or zero
 }
 
-func (b *backend) isUsable() bool { return !b.dropped && !isStale(b.conn) }
+func (b *backend) isUsable() bool { return !b.dropped && !b.spent && !isStale(b.conn) }
 
 // isReusable reports whether an idle backend can take a request. It asks the kernel, because
 // forwardResponses may not have run since the server closed the connection.
@@ -111,7 +112,7 @@ func (c *http1Conn) handleResponse(b *backend, err error) bool {
 	}
 	closedWhileIdle := !expected && !b.dropped && !b.diverted && !b.idleSince.IsZero() && c.ending == endNotYet
 	if closedWhileIdle {
-		c.opts.IdleTimeout.observe(time.Since(b.idleSince))
+		c.opts.IdleTimeout.observe(b.idleSince, time.Now())
 	}
 	switch {
 	case b.dropped || c.ending != endNotYet:
@@ -151,7 +152,7 @@ func (c *http1Conn) respondLocked(write func()) {
 // copyResponseLocked forwards b.resp, which answers the oldest pending request, with its body.
 func (c *http1Conn) copyResponseLocked(b *backend) {
 	ex, resp := c.pending[0], &b.resp
-	length, end, announce := resp.BodyLength(ex.head), endNotYet, false
+	length, end, connection := resp.BodyLength(ex.head), endNotYet, ""
 	switch {
 	case resp.IsInterim():
 		// The final response is still to come.
@@ -160,19 +161,22 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	case resp.Status == http.StatusSwitchingProtocols, ex.connect && resp.Status/100 == 2:
 		// The following bytes are no longer HTTP.
 		length, end = 0, endSplice
+	case b.diverted && resp.Close && !ex.close && length != http1.UntilClose && c.isNextWaitingLocked():
+		// The next request may be a stranger's, so only the connection to the destination ends.
+		connection, b.spent = "keep-alive", true
 	case length == http1.UntilClose, (resp.Close || ex.close) && b.diverted:
 		// The close of a diverted backend is not mirrored, so the router closes by itself.
 		end = endClose
 	case resp.Close, ex.close:
 		c.final = true
-	case len(c.pending) == 1 && !c.backlog && (isClosed(c.opts.Drain) || c.isShed()) && !c.hasNextRequestLocked():
+	case (isClosed(c.opts.Drain) || c.isShed()) && len(c.pending) == 1 && !c.isNextWaitingLocked():
 		// The caller should reconnect, and no request would be lost.
-		end, announce = endClose, true
+		end, connection = endClose, "close"
 	}
 	// The mutex is released for the write, and no request may be admitted behind a last response.
 	c.closing = end != endNotYet
 	var err error
-	c.respondLocked(func() { err = b.copyResponse(c.out, length, announce) })
+	c.respondLocked(func() { err = b.copyResponse(c.out, length, connection) })
 	switch _, malformed := errors.AsType[*http1.Error](err); {
 	case (malformed || isEOF(err)) && !b.diverted:
 		c.mirrorEndLocked(b, err)
@@ -191,9 +195,14 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	}
 }
 
-// copyResponse writes b.resp and its body of the given length.
-func (b *backend) copyResponse(w io.Writer, length int64, announceClose bool) error {
-	if head := b.rewriteHead(announceClose); head != nil {
+// isNextWaitingLocked reports whether one request is pending, and another has begun to arrive behind it.
+func (c *http1Conn) isNextWaitingLocked() bool {
+	return len(c.pending) == 1 && (c.backlog || c.hasNextRequestLocked())
+}
+
+// copyResponse writes b.resp and its body of the given length. connection, unless empty, replaces that field's value.
+func (b *backend) copyResponse(w io.Writer, length int64, connection string) error {
+	if head := b.rewriteHead(connection); head != nil {
 		b.in.SkipHead()
 		if _, err := w.Write(head); err != nil {
 			return err
@@ -203,11 +212,11 @@ func (b *backend) copyResponse(w io.Writer, length int64, announceClose bool) er
 }
 
 // rewriteHead returns the head to send instead of that of b.resp, or nil.
-func (b *backend) rewriteHead(announceClose bool) (head []byte) {
+func (b *backend) rewriteHead(connection string) (head []byte) {
 	defer progress.Watch().End()
 	raw := b.resp.Raw
-	if announceClose {
-		head = b.resp.Replace("connection", "Connection: close\r\n")
+	if connection != "" {
+		head = b.resp.Replace("connection", "Connection: "+connection+"\r\n")
 		raw = head
 	}
 	if b.private && b.resp.Status >= http.StatusOK && !isStale(b.conn) {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 	"testing/iotest"
+	"time"
 
 	"trivet/internal/http/http1"
 )
@@ -433,4 +434,30 @@ func BenchmarkHTTP1(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+// A login can belong to a connection, as with NTLM.
+func TestConnectionsBehindTheRouterOutlastAPause(t *testing.T) {
+	f, caller, app := start(t)
+	caller.send(marked)
+	dev := f.accept(f.dev, marked)
+	dev.pass(caller, devOK)
+	time.Sleep(1500 * time.Millisecond) // the pause is the input
+	for range 2 {
+		caller.pass(dev, marked)
+		dev.pass(caller, devOK)
+		caller.pass(app, get)
+		app.pass(caller, ok)
+	}
+}
+
+func TestDevelopersCloseSparesTheNextRequest(t *testing.T) {
+	f, caller, app := start(t)
+	caller.send(marked + get)
+	dev := f.accept(f.dev, marked)
+	dev.send("HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\ndev")
+	dev.Close()
+	caller.expect("HTTP/1.0 200 OK\r\nContent-Length: 3\r\nConnection: keep-alive\r\n\r\ndev")
+	app.expect(get)
+	app.pass(caller, ok)
 }

@@ -3,9 +3,7 @@ package httproute
 import (
 	"context"
 	"errors"
-	"math"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -15,9 +13,6 @@ import (
 	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
-
-// firstStreamWait is how long a caller that does not wait for the server's settings may take to open a stream.
-const firstStreamWait = 250 * time.Millisecond
 
 // An http2Conn routes the streams of an HTTP/2 connection.
 //
@@ -40,6 +35,8 @@ type http2Conn struct {
 	changed sync.Cond
 	// mu guards the remaining fields.
 	diversions
+	greeting
+	farewell
 	// appStreams holds the streams that are open at the application.
 	appStreams map[uint32]halves
 	// lastStream is the newest stream of the caller. lastAllowed is the limit in the latest GOAWAY frame that it got.
@@ -48,12 +45,8 @@ type http2Conn struct {
 	alone bool
 	// unchecked is set once the router has lost track of either direction, and diverts nothing more.
 	unchecked bool
-	// greeted is set once the caller has got settings, and acked once its own have been acknowledged.
-	greeted, acked bool
-	// If the router did either before the application, one acknowledgement is not to be passed on.
-	dropCallerAck, dropAppAck bool
-	// leaving is set once the caller is to be asked to reconnect, and toldToLeave once it has got a GOAWAY frame.
-	leaving, toldToLeave bool
+	// shared is set once the application has had a stream.
+	shared bool
 	// debt is the part of the caller's window that diverted responses have used, although the application was granted it.
 	debt int
 	// appWaits is set while the application's data waits for that window. It goes first.
@@ -119,6 +112,26 @@ func (c *http2Conn) update(f func()) {
 	c.pumpLocked()
 }
 
+// updateAfter calls update after the given time.
+func (c *http2Conn) updateAfter(d time.Duration, f func()) *time.Timer {
+	return time.AfterFunc(d, func() {
+		defer panics.Recover(c.fail)
+		c.update(f)
+	})
+}
+
+// awaitLocked waits until done returns true, or for at most d.
+func (c *http2Conn) awaitLocked(d time.Duration, done func() bool) {
+	expired := false
+	defer c.updateAfter(d, func() {
+		expired = true
+		c.changed.Broadcast()
+	}).Stop()
+	for !done() && !expired {
+		c.changed.Wait()
+	}
+}
+
 // awaitEnd waits for peers, and meanwhile looks after a connection that is to be drained.
 func (c *http2Conn) awaitEnd(peers *sync.WaitGroup) {
 	ended := make(chan struct{})
@@ -126,11 +139,17 @@ func (c *http2Conn) awaitEnd(peers *sync.WaitGroup) {
 		defer close(ended)
 		peers.Wait()
 	})
-	select {
-	case <-ended:
-	case <-c.opts.Drain:
-		c.update(c.askToReconnectLocked)
-		<-ended
+	for drain, lastCall := c.opts.Drain, c.opts.LastCall; ; {
+		select {
+		case <-ended:
+			return
+		case <-drain:
+			drain = nil
+			c.update(c.letGoLocked)
+		case <-lastCall:
+			lastCall = nil
+			c.update(c.askToReconnectLocked)
+		}
 	}
 }
 
@@ -238,12 +257,8 @@ func (c *http2Conn) readApp() {
 // goOnWithoutApp is for an application that does not speak HTTP/2. The developer's program may, so it
 // reports whether the caller's first request is for that, and then keeps the refusal from the caller.
 func (c *http2Conn) goOnWithoutApp() (alone bool) {
-	expired := false
-	defer time.AfterFunc(firstStreamWait, func() { c.update(func() { expired = true; c.changed.Broadcast() }) }).Stop()
 	c.update(func() {
-		for c.lastStream == 0 && !c.caller.readEnded && !expired {
-			c.changed.Wait()
-		}
+		c.awaitLocked(greetingWait, func() bool { return c.lastStream != 0 || c.caller.readEnded })
 		alone = c.isMixed() && len(c.appStreams) == 0
 		if alone {
 			c.app.readEnded = true
@@ -322,7 +337,7 @@ func (c *http2Conn) endCallerLocked(end ending) {
 func (c *http2Conn) endAppLocked(end ending) {
 	c.app.readEnded = true
 	defer c.changed.Broadcast()
-	if len(c.streams) > 0 && !c.isAppResponding() {
+	if (len(c.streams) > 0 || c.awaitsGreeting()) && !c.isAppResponding() {
 		c.leaveAppLocked()
 		return
 	}
@@ -359,18 +374,6 @@ func (c *http2Conn) checkGoneLocked(p *http2Peer) {
 		c.cancel()
 	case p == c.app && !c.alone:
 		c.caller.finish(endReset)
-	}
-}
-
-// greetLocked sends what must precede a diverted response, unless the application has done so.
-func (c *http2Conn) greetLocked(settings ...http2.Setting) {
-	if !c.greeted {
-		c.greeted, c.dropCallerAck = true, true
-		c.caller.sendSettings(settings...)
-	}
-	if !c.acked && c.caller.hasSettings {
-		c.acked, c.dropAppAck = true, true
-		c.caller.send(http2.FrameSettings, http2.FlagSettingsAck, 0, nil)
 	}
 }
 
@@ -426,7 +429,7 @@ func (c *http2Conn) openLocked(f *frame) {
 	}
 	c.lastStream = f.Stream
 	if c.isShed() || c.memoryLevel() >= MemoryLow {
-		c.askToReconnectLocked()
+		c.letGoLocked()
 	}
 	// The caller will send a stream beyond lastAllowed again, and the application ignores it.
 	if f.Stream <= c.lastAllowed {
@@ -434,7 +437,7 @@ func (c *http2Conn) openLocked(f *frame) {
 			c.divertLocked(f, d)
 			return
 		}
-		c.appStreams[f.Stream] = requestHalf | responseHalf
+		c.appStreams[f.Stream], c.shared = requestHalf|responseHalf, true
 		c.trackLocked(f, requestHalf)
 	}
 	c.passLocked(c.app, f)
@@ -465,10 +468,8 @@ func (c *http2Conn) fromAppLocked(f *frame) {
 	defer c.trackLocked(f, responseHalf)
 	switch {
 	case f.Type == http2.FrameSettings && !f.IsAck():
-		c.app.applySettings(f)
-		c.caller.in.allow(c.app.frameSize, c.app.tableSize)
-		c.greeted = true
-		defer c.sendNoticeLocked()
+		c.passSettingsLocked(f)
+		return
 	case f.Type == http2.FrameSettings && c.dropAppAck:
 		c.dropAppAck = false
 		return
@@ -503,77 +504,4 @@ func (c *http2Conn) passInPiecesLocked(f *frame) {
 	padding := f.Length - len(f.Payload) // which the caller has not seen, and will not give back
 	c.app.sendCredit(0, padding)
 	c.app.sendCredit(f.Stream, padding)
-}
-
-// passGoAwayLocked forwards the application's GOAWAY frame. That must not disown diverted streams, which the
-// caller would then send again, so the application's streams among them are refused one by one.
-func (c *http2Conn) passGoAwayLocked(f *frame) {
-	last := f.Number()
-	if c.isMixed() {
-		c.sendGoAwayLocked(max(last, c.lastDiverted), f.Payload[4:])
-	} else {
-		c.lastAllowed, c.toldToLeave = last, true
-		c.caller.write(f.raw)
-	}
-	for id := range c.appStreams {
-		if id <= last || id%2 == 0 {
-			continue
-		}
-		delete(c.appStreams, id)
-		if id <= c.lastAllowed {
-			c.caller.sendReset(id, http2.ErrCodeRefusedStream)
-		}
-	}
-}
-
-// sendGoAwayLocked sends a GOAWAY frame. reason is its error code and debug data.
-func (c *http2Conn) sendGoAwayLocked(last uint32, reason []byte) {
-	c.lastAllowed, c.toldToLeave = min(last, c.lastAllowed), true
-	c.caller.send(http2.FrameGoAway, 0, 0, slices.Concat(encodeNumber(c.lastAllowed), reason))
-}
-
-// closeLocked ends the connection in the router's own name.
-func (c *http2Conn) closeLocked(code http2.ErrCode) {
-	c.sendGoAwayLocked(c.lastStream, encodeNumber(uint32(code)))
-	c.caller.finish(endClose)
-	c.app.finish(endClose)
-}
-
-// askToReconnectLocked tells the caller to open no more streams, and closes the connection once it stays idle.
-func (c *http2Conn) askToReconnectLocked() {
-	if c.leaving {
-		return
-	}
-	c.leaving = true
-	c.sendNoticeLocked()
-	c.start(&c.workers, c.closeWhenIdle)
-}
-
-// sendNoticeLocked sends a GOAWAY frame with the highest stream ID, which refuses no request that is
-// already on its way (RFC 9113, section 6.8).
-func (c *http2Conn) sendNoticeLocked() {
-	if c.leaving && c.greeted && !c.toldToLeave {
-		c.sendGoAwayLocked(h2.MaxStream, encodeNumber(uint32(http2.ErrCodeNo)))
-	}
-}
-
-func (c *http2Conn) closeWhenIdle() {
-	// Idle means no stream for a whole interval, not just at one moment.
-	for idleAt := uint32(math.MaxUint32); ; {
-		c.update(func() {
-			switch {
-			case len(c.streams)+len(c.appStreams) > 0 || !c.toldToLeave || c.unchecked:
-				idleAt = math.MaxUint32
-			case idleAt != c.lastStream:
-				idleAt = c.lastStream
-			default:
-				c.closeLocked(http2.ErrCodeNo)
-			}
-		})
-		select {
-		case <-c.ctx.Done():
-			return
-		case <-time.After(lingerTimeout):
-		}
-	}
 }

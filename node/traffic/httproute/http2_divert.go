@@ -14,7 +14,6 @@ import (
 
 	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
-	"trivet/internal/runtime/panics"
 )
 
 // Limits of the diverted streams of one caller's connection. A request beyond them gets status 503.
@@ -26,10 +25,6 @@ const (
 	// queuedOverhead is about the bytes that a queued frame takes besides its payload.
 	queuedOverhead = 64
 )
-
-// crowdedTimeout is how long diverted streams may hold half of the streams that the application allows. The
-// caller is then asked to reconnect, so that a breakpoint leaves streams for its other requests.
-const crowdedTimeout = time.Second
 
 const grpcUnavailable = "14"
 
@@ -44,7 +39,8 @@ type diversions struct {
 	queued       int
 	// explainsPing is set if the caller has got a diverted response since its last ping.
 	explainsPing bool
-	crowded      *time.Timer
+	// isWatched is set while a timer is due to look for crowding.
+	isWatched bool
 
 	request http1.Request
 	text    []byte // of request
@@ -54,7 +50,8 @@ func (d *diversions) isMixed() bool { return d.lastDiverted != 0 }
 
 // A stream is a diverted stream.
 type stream struct {
-	id uint32
+	id     uint32
+	opened time.Time
 	// link is nil once the destination is done with the stream. started is set once it has heard of it.
 	link              *link
 	started           bool
@@ -117,11 +114,13 @@ func (c *http2Conn) divertLocked(f *frame, d Decision) {
 		c.streams, c.links = map[uint32]*stream{}, map[Destination]*link{}
 	}
 	c.lastDiverted = f.Stream
-	c.greetLocked()
+	c.awaitGreetingLocked()
 	if !d.Diverted && c.router.IsApplication(d.To) {
-		c.askToReconnectLocked() // a new connection would be the application's own
+		c.letGoLocked() // a new connection would be the application's own
 	}
 	switch {
+	case c.caller.ending != endNotYet: // the connection has ended during the wait
+		return
 	case len(f.Payload) > 0 && f.Number() == f.Stream: // it depends on itself
 		c.caller.sendReset(f.Stream, http2.ErrCodeProtocol)
 		return
@@ -130,10 +129,11 @@ func (c *http2Conn) divertLocked(f *frame, d Decision) {
 		return
 	}
 	mediaType, _, _ := strings.Cut(f.field("content-type"), "+")
-	s := &stream{id: f.Stream, isHEAD: f.field(":method") == http.MethodHead, isGRPC: mediaType == "application/grpc"}
+	s := &stream{id: f.Stream, opened: time.Now(), isHEAD: f.field(":method") == http.MethodHead, isGRPC: mediaType == "application/grpc"}
 	s.request.ended = f.EndsStream()
+	isCrowded := c.isCrowded()
 	c.streams[s.id] = s
-	if len(c.streams) > maxDivertedStreams || c.memoryLevel() == MemoryExhausted {
+	if isCrowded || len(c.streams) > maxDivertedStreams || c.memoryLevel() == MemoryExhausted {
 		c.refuseLocked(s)
 		return
 	}
@@ -144,27 +144,6 @@ func (c *http2Conn) divertLocked(f *frame, d Decision) {
 		c.caller.sendCredit(s.id, defaultWindow-c.app.streamWindow) // the application may start its streams with none
 	}
 	c.limitQueuedLocked(s)
-	c.watchCrowdingLocked()
-}
-
-// watchCrowdingLocked must be called when the number of streams has changed.
-func (c *http2Conn) watchCrowdingLocked() {
-	switch isCrowded := len(c.streams) > c.app.maxStreams/2; {
-	case isCrowded && c.crowded == nil:
-		c.crowded = time.AfterFunc(crowdedTimeout, c.relieveCrowding)
-	case !isCrowded && c.crowded != nil:
-		c.crowded.Stop()
-		c.crowded = nil
-	}
-}
-
-func (c *http2Conn) relieveCrowding() {
-	defer panics.Recover(c.fail)
-	c.update(func() {
-		if c.crowded != nil {
-			c.askToReconnectLocked()
-		}
-	})
 }
 
 // divertedFromCallerLocked handles a frame of a stream that is diverted or closed.
@@ -298,7 +277,6 @@ func (c *http2Conn) releaseLocked(s *stream) {
 	if s.started {
 		l.started--
 	}
-	l.idleSince = time.Now()
 	if l.streams == 0 && c.links[l.to] != l {
 		l.close()
 	}
@@ -308,7 +286,6 @@ func (c *http2Conn) removeLocked(s *stream, code http2.ErrCode) {
 	c.detachLocked(s, code)
 	c.discardLocked(&s.response)
 	delete(c.streams, s.id)
-	c.watchCrowdingLocked()
 }
 
 func (c *http2Conn) removeIfDoneLocked(s *stream) {
@@ -331,7 +308,7 @@ func (c *http2Conn) endDiversionsLocked() {
 	}
 }
 
-// pumpLocked sends the queued frames that their receivers have room for.
+// pumpLocked sends the queued frames that their receivers have room for, and acts on the streams that remain.
 func (c *http2Conn) pumpLocked() {
 	for again := len(c.busy) > 0; again; {
 		open := len(c.streams)
@@ -341,6 +318,8 @@ func (c *http2Conn) pumpLocked() {
 		c.busy = slices.DeleteFunc(c.busy, c.pumpResponseLocked)
 		again = len(c.streams) < open // a stream may have waited for the end of another
 	}
+	c.watchCrowdingLocked()
+	c.advanceFarewellLocked()
 }
 
 func (c *http2Conn) pumpRequestLocked(s *stream) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"net/http"
 	"strings"
-	"time"
 
 	"golang.org/x/net/http2"
 
@@ -18,9 +17,6 @@ const (
 	linkWindow   = 1 << 30
 )
 
-// maxLinkIdle keeps a long-lived connection from collecting former destinations.
-const maxLinkIdle = time.Minute
-
 // A link is a connection that carries a caller's diverted streams to one destination. The router is its client.
 type link struct {
 	*http2Peer
@@ -31,7 +27,6 @@ type link struct {
 	// The http2Conn's mutex guards the remaining fields.
 	// streams counts those of the link, and started those that the destination has heard of.
 	streams, started int
-	idleSince        time.Time
 	// owed is the connection's window that the destination has used and not got back.
 	owed int
 }
@@ -39,7 +34,7 @@ type link struct {
 // linkLocked returns the link for a new stream.
 func (c *http2Conn) linkLocked(d Decision) *link {
 	for _, l := range c.links {
-		if (l.to != d.To && l.streams == 0 && time.Since(l.idleSince) > maxLinkIdle) || isStale(l.conn) {
+		if isStale(l.conn) {
 			c.retireLocked(l)
 		}
 	}
@@ -60,6 +55,9 @@ func (c *http2Conn) linkLocked(d Decision) *link {
 func (c *http2Conn) retireLocked(l *link) {
 	if c.links[l.to] == l {
 		delete(c.links, l.to)
+	}
+	if c.router.IsApplication(l.to) {
+		c.askToReconnectLocked() // as the application would have, had the caller been its peer
 	}
 	if l.streams == 0 {
 		l.close()

@@ -6,7 +6,6 @@ import (
 	"io"
 	"math"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -65,9 +64,9 @@ func (p *http2Peer) Read(b []byte) (int, error) {
 
 func (p *http2Peer) applySettings(f *frame) {
 	p.hasSettings = true
-	for setting := range slices.Chunk(f.Payload, h2.SettingSize) {
-		value := int(min(binary.BigEndian.Uint32(setting[2:]), math.MaxInt32))
-		switch http2.SettingID(binary.BigEndian.Uint16(setting)) {
+	for _, setting := range parseSettings(f) {
+		value := int(min(setting.Val, math.MaxInt32))
+		switch setting.ID {
 		case http2.SettingInitialWindowSize:
 			p.streamWindow = value
 		case http2.SettingMaxConcurrentStreams:

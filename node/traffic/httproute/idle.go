@@ -1,6 +1,7 @@
 package httproute
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -8,6 +9,8 @@ import (
 const (
 	// minIdleTimeout tells a server's timeout from its other reasons to close a connection.
 	minIdleTimeout = 500 * time.Millisecond
+	// idleMargin is how much two measurements of one timeout may differ.
+	idleMargin = 100 * time.Millisecond
 	// timerJitter is how much later than its timeout a server may close. Gunicorn looks once a second.
 	timerJitter = 2 * time.Second
 )
@@ -16,18 +19,37 @@ const (
 // before that gets a new connection. On the old one it would race with the close, and the time that
 // it has spent in the router would count against it. The zero value and nil know no timeout.
 // It is safe for concurrent use.
-type IdleTimeout struct{ nanoseconds atomic.Int64 }
+type IdleTimeout struct {
+	nanoseconds atomic.Int64
 
-// observe records that the server has closed a connection after the given idle time.
-func (t *IdleTimeout) observe(idle time.Duration) {
+	mu sync.Mutex
+	// mu guards lastIdle and lastClose, which describe the latest close that was counted.
+	lastIdle  time.Duration
+	lastClose time.Time
+}
+
+// observe records that the server has closed a connection that was idle since the given time.
+//
+// A new connection lacks what the old one had, such as a login, so a timeout must not be guessed. It takes
+// two closes after the same time, the second of a connection that was still in use at the first. A restart does not do that.
+func (t *IdleTimeout) observe(since, closed time.Time) {
+	idle := closed.Sub(since)
 	if t == nil || idle < minIdleTimeout {
 		return
 	}
-	// A close can be seen late but never early, so the shortest time counts until one contradicts it.
-	known := time.Duration(t.nanoseconds.Load())
-	if known == 0 || idle < known || idle > known+timerJitter {
-		t.nanoseconds.Store(int64(idle))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if since.Before(t.lastClose) {
+		return
 	}
+	// A close can be seen late but never early, so the shortest time counts until one contradicts it.
+	switch known := time.Duration(t.nanoseconds.Load()); {
+	case (idle-t.lastIdle).Abs() < idleMargin && (known == 0 || idle < known):
+		t.nanoseconds.Store(int64(min(idle, t.lastIdle)))
+	case idle > known+timerJitter:
+		t.nanoseconds.Store(0)
+	}
+	t.lastIdle, t.lastClose = idle, closed
 }
 
 // isNear reports whether the server may be about to close a connection with the given idle time.
@@ -36,5 +58,5 @@ func (t *IdleTimeout) isNear(idle time.Duration) bool {
 		return false
 	}
 	known := time.Duration(t.nanoseconds.Load())
-	return known > 0 && idle >= known-known/8 && idle <= known+timerJitter
+	return known > 0 && idle >= known-idleMargin && idle <= known+timerJitter
 }

@@ -10,17 +10,26 @@ import (
 func TestIdleTimeoutIsLearned(t *testing.T) {
 	const ms = time.Millisecond
 	var timeout IdleTimeout
+	now := time.Now()
 	for _, step := range []struct {
 		closedAfter time.Duration
-		near, far   []time.Duration
+		// together is set if the connection closes at the same time as the previous one.
+		together  bool
+		near, far []time.Duration
 	}{
 		{closedAfter: 20 * ms, far: []time.Duration{0, 20 * ms}},
-		{closedAfter: 2900 * ms, near: []time.Duration{2850 * ms}, far: []time.Duration{1950 * ms}},
-		{closedAfter: 2000 * ms, near: []time.Duration{1950 * ms, 2850 * ms}, far: []time.Duration{1000 * ms, time.Minute}},
+		{closedAfter: 700 * ms, far: []time.Duration{690 * ms, 2000 * ms}},
+		{closedAfter: 700 * ms, together: true, far: []time.Duration{690 * ms, 2000 * ms}},
+		{closedAfter: 2010 * ms, far: []time.Duration{1950 * ms}},
+		{closedAfter: 2000 * ms, near: []time.Duration{1950 * ms, 2850 * ms}, far: []time.Duration{1850 * ms, time.Minute}},
 		{closedAfter: 2500 * ms, near: []time.Duration{1950 * ms}},
-		{closedAfter: time.Minute, near: []time.Duration{59 * time.Second}, far: []time.Duration{1950 * ms}},
+		{closedAfter: time.Minute, far: []time.Duration{1950 * ms, time.Minute}},
+		{closedAfter: time.Minute, near: []time.Duration{time.Minute - 50*ms}, far: []time.Duration{1950 * ms, 59 * time.Second}},
 	} {
-		timeout.observe(step.closedAfter)
+		if !step.together {
+			now = now.Add(time.Hour)
+		}
+		timeout.observe(now.Add(-step.closedAfter), now)
 		for want, times := range map[bool][]time.Duration{true: step.near, false: step.far} {
 			for _, idle := range times {
 				if got := timeout.isNear(idle); got != want {

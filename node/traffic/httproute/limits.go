@@ -17,8 +17,7 @@ type MemoryLevel int
 const (
 	// MemoryAmple restricts nothing.
 	MemoryAmple MemoryLevel = iota
-	// MemoryLow asks an HTTP/2 caller that opens a stream to move to a new connection, which can
-	// go around the router. No request fails because of it.
+	// MemoryLow lets go of an HTTP/2 caller that opens a stream, as [Options.Shed] does.
 	MemoryLow
 	// MemoryExhausted also refuses diverted HTTP/2 streams. The application's streams take no memory.
 	MemoryExhausted

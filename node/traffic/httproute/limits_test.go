@@ -63,8 +63,12 @@ func TestShedCallersAreAskedToReconnect(t *testing.T) {
 	f, client, server := c.fixture, c.client, c.server
 	f.shed.Store(true)
 	client.post(3, "x-other", "still served")
-	client.await(http2.FrameGoAway)
 	server.expectData(3, "still served")
+	for _, id := range []uint32{1, 3} {
+		server.sendHeaders(id, true, ":status", "200")
+		client.expectStatus(id, "200")
+	}
+	client.await(http2.FrameGoAway)
 
 	caller := f.call(get)
 	f.accept(f.app, get).send("HTTP/1.1 204 No Content\r\n\r\n")

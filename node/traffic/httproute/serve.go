@@ -63,7 +63,7 @@ const (
 	BadRequest Event = "bad_request"
 	// BadGateway reports a request that its destination did not answer.
 	BadGateway Event = "bad_gateway"
-	// Overloaded reports a diverted HTTP/2 request that is refused to bound the memory of its connection.
+	// Overloaded reports a diverted HTTP/2 request that is refused, to leave memory or streams for others.
 	Overloaded Event = "overloaded"
 )
 
@@ -74,12 +74,14 @@ type Options struct {
 	OnPanic func()
 	// Memory, if set, is called for HTTP/2 requests and diverted frames. It must be safe for concurrent use.
 	Memory func() MemoryLevel
-	// Shed, if set, reports whether a caller should be asked to reconnect, as for Drain, because a new
-	// connection would go around the router. It is called for each request.
+	// Shed, if set, reports whether the router should let go of the caller, as for Drain, because a new
+	// connection would go around it. It is called for each request.
 	Shed func() bool
-	// Drain is closed to ask the caller to reconnect: with "Connection: close" on the next
-	// HTTP/1 response, or with an HTTP/2 GOAWAY frame. No request fails because of it.
+	// Drain is closed to let go of the caller at a moment without open requests: with "Connection: close" on
+	// an HTTP/1 response, or with a GOAWAY frame once HTTP/2 has been quiet. No request fails because of it.
 	Drain <-chan struct{}
+	// LastCall is closed shortly before ctx ends. An HTTP/2 caller that is still busy then gets its GOAWAY frame.
+	LastCall <-chan struct{}
 	// CloseIdle is done when an HTTP/1 connection must also be closed if it is idle.
 	// As with any server's idle timeout, that can cross a request on the wire.
 	CloseIdle context.Context
