@@ -21,10 +21,8 @@ const (
 // It passes on half closes and resets, each after the data that preceded it. If ctx
 // is done or this process dies, both are reset at once.
 func Splice(ctx context.Context, a, b net.Conn) {
-	for _, c := range []net.Conn{a, b} {
-		ResetOnClose(c, true)
-		LimitUnsent(c)
-	}
+	ResetOnClose(a, true)
+	ResetOnClose(b, true)
 	reset := func() {
 		Reset(a)
 		Reset(b)

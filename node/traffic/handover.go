@@ -15,6 +15,9 @@ const (
 	yieldTimeout = 4 * time.Second
 	// drainedGrace replaces the shutdown grace period once connections have had time to drain.
 	drainedGrace = time.Second
+	// withdrawnQuietWait is how long a process without a successor waits for its callers to pause. The
+	// supervisor gives it 15 s.
+	withdrawnQuietWait = 10 * time.Second
 	// syncTimeout is how long a connected process waits for its agents to learn their
 	// intercepts.
 	syncTimeout = 10 * time.Second
@@ -147,7 +150,11 @@ func (p *process) withdraw(ctx context.Context) error {
 		return err
 	}
 	// With a successor, the remaining connections get the whole DrainTimeout.
-	if runUntil(ctx, p.cfg.Handover.Retire, func(ctx context.Context) { err = p.drain(ctx, shutdownFlushTimeout) }) {
+	hasSuccessor := runUntil(ctx, p.cfg.Handover.Retire, func(ctx context.Context) {
+		defer time.AfterFunc(withdrawnQuietWait, p.forwarder.DismissBusy).Stop()
+		err = p.drain(ctx, shutdownFlushTimeout)
+	})
+	if hasSuccessor {
 		return p.retire(ctx)
 	}
 	return err

@@ -7,25 +7,19 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/gorilla/websocket"
-	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"trivet/internal/sys/netns"
-	"trivet/internal/sys/sockutil"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
-	"trivet/test/kit/netnstest"
 )
 
 const (
@@ -245,49 +239,4 @@ func (p *pod) dialGRPC(t *testing.T, channels int) openFunc {
 			return name.GetValue(), err
 		}, nil
 	}
-}
-
-// TestCallersOfStalledApplication checks that the node holds the callers of an application that accepts
-// nothing, within its memory limit, while the developer still gets their requests.
-func TestCallersOfStalledApplication(t *testing.T) {
-	const port, backlog = 9000, 16
-	n := needs.Scale(5000, 10_000)
-	c := startCluster(t)
-	pod := netnstest.Open(t, c.web.netns)
-	// With SYN cookies, the kernel resets some connections to a full backlog by chance, whoever makes them.
-	pod.Sysctl(t, "ipv4/tcp_syncookies", "0")
-	ln, err := netns.Listen(t.Context(), pod.NS, "tcp", fmt.Sprint(":", port))
-	must(t, err)
-	must(t, sockutil.WithFD(ln, func(fd int) error { return unix.Listen(fd, backlog) }))
-	c.StartIntercept(t, harness.InterceptOptions{
-		Name: "alice", Port: fmt.Sprint(port), LocalPort: startLocal(t, "alice"), Args: []string{"--header", "x-dev=alice"},
-	}).Await(t, patience, "active", 0)
-	send := func(header string) (conn net.Conn, err error) {
-		if conn, err = net.Dial("tcp", c.web.addr(port).String()); err == nil {
-			t.Cleanup(func() { conn.Close() })
-			_ = conn.SetDeadline(time.Now().Add(patience))
-			_, err = fmt.Fprintf(conn, "GET / HTTP/1.0\r\n%s\r\n\r\n", header)
-		}
-		return conn, err
-	}
-	receive := func(conn net.Conn, want string) error {
-		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
-		if err != nil {
-			return err
-		}
-		return checkResponse(resp, want)
-	}
-
-	conns := make([]net.Conn, n)
-	each(t, "callers", n, callers, func(_ context.Context, i int) (err error) {
-		conns[i], err = send("X-Dev: nobody")
-		return err
-	})
-	matching, err := send("X-Dev: alice") // the node has accepted all others before it
-	must(t, err)
-	must(t, receive(matching, "alice"))
-	t.Logf("with %d callers waiting, the node uses %d MiB", n, c.memory(t)[harness.NodeName]>>20)
-
-	c.web.serve(t, ln)
-	each(t, "responses", n, callers, func(_ context.Context, i int) error { return receive(conns[i], harness.App) })
 }

@@ -35,11 +35,13 @@ var (
 // before acknowledging the stream, or declined it. The local connection is still open, and nothing
 // has been written to it.
 //
-// The client will not act on the stream later. It may already have done so if the
-// path failed between the delivery and its acknowledgment.
+// The client will not act on the stream later.
 type UndeliveredError struct {
 	// Data holds everything that was read from the local connection.
 	Data []byte
+	// Sent counts the first bytes of Data on which the client may already have acted, because the path
+	// may have failed between their delivery and its acknowledgment.
+	Sent int
 }
 
 func (e *UndeliveredError) Error() string { return errAbsent.Error() }

@@ -35,12 +35,9 @@ func (sp *splicer) isInterruptedLocked() bool {
 	return sp.keeper != nil && st.err != nil && !errors.Is(st.err, errReset) && st.flow.Accepted() && !sp.finDelivered
 }
 
-// holdBack waits, for a Keeper, until the client has a carrier. If the stream is interrupted instead, it keeps p
-// and returns true.
+// holdBack waits until the client has a carrier, because only data that was never sent is certain to be free
+// for another server. If the stream is interrupted instead, it keeps p and returns true.
 func (sp *splicer) holdBack(p []byte) bool {
-	if sp.keeper == nil {
-		return false
-	}
 	st := sp.stream
 	st.mux.mu.Lock()
 	defer st.mux.mu.Unlock()

@@ -58,7 +58,7 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 		uploader.Wait()
 		_ = conn.SetDeadline(time.Time{})
 		if withdrawn {
-			return &UndeliveredError{Data: sp.early}
+			return &UndeliveredError{Data: sp.early, Sent: sp.countSent(err)}
 		}
 		return &InterruptedError{Data: sp.held, cause: err}
 	case err == nil, !aborted && tunnel.Drain(ctx, conn) && sp.finDelivered:
@@ -101,6 +101,14 @@ func (sp *splicer) run(uploader *sync.WaitGroup) (withdrawn, aborted bool, err e
 	return st.withdrawn, st.aborted, err
 }
 
+// countSent returns [UndeliveredError.Sent] for a stream that was withdrawn with err.
+func (sp *splicer) countSent(err error) int {
+	if !errors.Is(err, errAbsent) {
+		return 0 // the client has declined it unread
+	}
+	return min(int(sp.stream.out.Load()), len(sp.early))
+}
+
 // upload copies from the socket to the stream.
 func (sp *splicer) upload() {
 	gostack.Grow4K()
@@ -136,7 +144,7 @@ func (sp *splicer) copyToStream() error {
 		if retain {
 			retain = sp.retainEarly(p)
 		}
-		if sp.holdBack(p) {
+		if (retain || sp.keeper != nil) && sp.holdBack(p) {
 			buffers.put(buf)
 			return errAbsent
 		}

@@ -277,12 +277,7 @@ func (c *Conn) startRequest() {
 	c.requestID = e.ID
 	e.setMethod(c.requests.Method)
 	e.setTarget(c.requests.Target)
-	switch string(e.Method) {
-	case http.MethodGet, http.MethodHead, http.MethodOptions:
-		c.replayable = c.replayable && n == 0
-	default:
-		c.replayable = false
-	}
+	c.replayable = c.replayable && n == 0 && isSafe(e.Method)
 }
 
 func (c *Conn) endRequest() {

@@ -19,7 +19,7 @@ const (
 	idSize = 48
 	// diagMsgSize is the size of inet_diag_msg, without attributes.
 	diagMsgSize = 4 + idSize + 20
-	// queueOffset locates idiag_rqueue, and inodeOffset idiag_inode.
+	// queueOffset locates idiag_rqueue, which idiag_wqueue follows, and inodeOffset idiag_inode.
 	queueOffset = 4 + idSize + 4
 	inodeOffset = 4 + idSize + 16
 	// segmentsOffset locates tcpi_data_segs_in, which tcpi_data_segs_out follows, in tcp_info.
@@ -108,6 +108,7 @@ func parseSocket(b []byte) (Socket, error) {
 	s := Socket{family: b[0], id: sockID(b[4 : 4+idSize])}
 	s.Local, s.Remote = s.id.addresses(s.family)
 	s.Queued = binary.NativeEndian.Uint32(b[queueOffset:])
+	s.Backlog = binary.NativeEndian.Uint32(b[queueOffset+4:])
 	s.Inode = binary.NativeEndian.Uint32(b[inodeOffset:])
 	s.Cookie = uint64(binary.NativeEndian.Uint32(s.id[44:]))<<32 | uint64(binary.NativeEndian.Uint32(s.id[40:]))
 	attrs, err := nl.ParseRouteAttr(b[diagMsgSize:])

@@ -38,6 +38,8 @@ type Socket struct {
 	PeerInode uint32
 	// Queued counts the connections that a listener has yet to accept, or else the unread bytes.
 	Queued uint32
+	// Backlog is the length that a listener has asked for its queue. It means nothing for other sockets.
+	Backlog uint32
 	// Cookie is the socket's SO_COOKIE.
 	Cookie uint64
 	// DualStack is set for an IPv6 listener that accepts IPv4 too.
@@ -50,6 +52,9 @@ type Socket struct {
 	family byte
 	id     sockID
 }
+
+// Room returns how many more connections the kernel would queue for a listener. It takes one beyond the backlog.
+func (s Socket) Room() int { return max(int(s.Backlog)+1-int(s.Queued), 0) }
 
 // Listener returns the socket that a pod-local connection to addr would reach, or
 // ErrNoListener.

@@ -14,11 +14,11 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// unheardInterval is how often a port is checked while its application does not listen.
+// unheardInterval is how often a port is checked while its application accepts nothing.
 const unheardInterval = 25 * time.Millisecond
 
-// A listenerWatch tells at once when a listener of the pod closes. A caller that the node accepts
-// after that gets a reset, and a load balancer would have retried only a refusal. New listeners are polled.
+// A listenerWatch tells at once when a listener of the pod closes, or its backlog may be full. A load balancer
+// tries another pod only if it cannot connect, so the node must accept nobody after that. Recovery is polled.
 type listenerWatch struct {
 	signal chan struct{}
 	stop   func()
@@ -48,7 +48,7 @@ func (d *driver) watchListeners() {
 		d.stopWatchingListeners()
 	} else if d.listeners == nil {
 		stopped, stop := context.WithCancel(context.Background())
-		w := &listenerWatch{signal: make(chan struct{}, 1), stop: stop}
+		w := &listenerWatch{signal: d.pod.CheckListeners, stop: stop}
 		d.listeners = w
 		d.start(func(ctx context.Context) {
 			defer context.AfterFunc(ctx, stop)()
@@ -99,16 +99,31 @@ func (d *driver) findKeys(port forward.Port, mode portMode) []steal.Key {
 	case !d.followsListeners(mode):
 		return all
 	}
-	ns, err := d.cfg.Pod.Net.Open()
-	var listeners []sockdiag.Socket
-	if err == nil {
-		defer ns.Close()
-		listeners, err = sockdiag.Listeners(ns)
-	}
+	listeners, err := d.listListeners(port)
 	if state := d.ports[port]; err != nil && state != nil && state.mode == mode && !state.unheard {
 		return state.keys // the next poll tries again
 	}
+	if len(listeners) > 0 {
+		tightest := slices.MinFunc(listeners, func(a, b sockdiag.Socket) int { return a.Room() - b.Room() })
+		d.pod.Dials.SetRoom(port.Number, tightest.Room())
+		if tightest.Room() == 0 {
+			return nil // callers meet the full backlog themselves
+		}
+	}
 	return narrowKeys(all, listeners)
+}
+
+// listListeners returns the application's listeners on a port.
+func (d *driver) listListeners(port forward.Port) ([]sockdiag.Socket, error) {
+	ns, err := d.cfg.Pod.Net.Open()
+	if err != nil {
+		return nil, err
+	}
+	defer ns.Close()
+	listeners, err := sockdiag.Listeners(ns)
+	keys := keysOf(d.cfg.Pod, d.pod.Backend, port)
+	isForeign := func(l sockdiag.Socket) bool { return len(narrowKeys(keys, []sockdiag.Socket{l})) == 0 }
+	return slices.DeleteFunc(listeners, isForeign), err
 }
 
 // narrowKeys returns the sorted keys for the part of the traffic of keys that has a listener.
@@ -133,7 +148,7 @@ func narrowKeys(keys []steal.Key, listeners []sockdiag.Socket) (narrowed []steal
 	return slices.Compact(narrowed)
 }
 
-// warnUnheard tells the owner of a filter that its port refuses all callers.
+// warnUnheard tells the owner of a filter that its port accepts no callers.
 func (d *driver) warnUnheard(r *routeState) {
 	if !d.ports[r.Port].isUnheard() {
 		return
@@ -141,8 +156,11 @@ func (d *driver) warnUnheard(r *routeState) {
 	w := forward.Warning{
 		Message: fmt.Sprintf("a pod's application does not listen on port %d, so the pod refuses your requests too", r.Port.Number),
 	}
+	if d.ports[r.Port].full {
+		w.Message = fmt.Sprintf("a pod's application has a full backlog on port %d, so your new connections wait for it too", r.Port.Number)
+	}
 	if r.Transport == forward.Carrier { // Telepresence has no such flag
-		w.Hint = "they reach you again once it listens; to stand in for it, start again with --all"
+		w.Hint = "they reach you again once it accepts connections; to stand in for it, start again with --all"
 	}
 	d.pod.Warn(r.Target, w)
 }

@@ -41,10 +41,13 @@ type nativeClient struct {
 	warnings sync.Map
 	// caught has the bytes of each caught exchange as a key, and its description as the value.
 	caught sync.Map
+	// While muted is set, the node gets nothing that the client sends.
+	muted atomic.Bool
 
 	mu      sync.Mutex
-	conn    net.Conn // guarded by mu
-	offline bool     // guarded by mu
+	conn    net.Conn      // guarded by mu
+	offline bool          // guarded by mu
+	served  chan struct{} // guarded by mu; closed once the node has let go of conn
 }
 
 // startNativeClient starts a client that connects every stream to the TCP address target.
@@ -85,9 +88,13 @@ func startNativeClient(t *testing.T, target string) *nativeClient {
 			return nil, "", carrier.ErrNoPath
 		}
 		near, far := net.Pipe()
-		c.conn = near
-		serving.Go(func() { _ = c.node.Serve(far, nil) })
-		return near, "pipe", nil
+		served := make(chan struct{})
+		c.conn, c.served = near, served
+		serving.Go(func() {
+			defer close(served)
+			_ = c.node.Serve(far, nil)
+		})
+		return mutableConn{near, &c.muted}, "pipe", nil
 	}})
 	t.Cleanup(func() {
 		client.Close()
@@ -102,6 +109,55 @@ func (c *nativeClient) setOffline(offline bool) {
 	defer c.mu.Unlock()
 	c.offline = offline
 	c.conn.Close()
+	<-c.served
+}
+
+type mutableConn struct {
+	net.Conn
+	muted *atomic.Bool
+}
+
+func (c mutableConn) Write(p []byte) (int, error) {
+	if c.muted.Load() {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+func TestRequestThatMayHaveRunIsNotRepeated(t *testing.T) {
+	for request, mayRepeat := range map[string]bool{
+		"GET /a HTTP/1.1\r\n\r\n": true, "POST /pay HTTP/1.1\r\nContent-Length: 0\r\n\r\n": false, "INCR visits\r\n": false,
+	} {
+		t.Run(request[:3], func(t *testing.T) {
+			t.Parallel()
+			laptop, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer laptop.Close()
+			r, client := newNativeFixture(t, laptop.Addr().String())
+			r.activate(native)
+			client.muted.Store(true)
+			caller := r.dial()
+			_, _ = io.WriteString(caller, request)
+			local, err := laptop.Accept()
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer local.Close()
+			if _, err := io.ReadFull(local, make([]byte, len(request))); err != nil {
+				t.Fatal(err)
+			}
+			client.setOffline(true)
+			if mayRepeat {
+				expectGreeting(t, caller, "app")
+			} else if got, err := io.ReadAll(caller); len(got) > 0 || err == nil {
+				t.Errorf("the caller got %q, %v; want a reset", got, err)
+			} else {
+				r.awaitCount("reset", "unconfirmed", 1)
+			}
+		})
+	}
 }
 
 func newNativeFixture(t *testing.T, target string) (*fixture, *nativeClient) {

@@ -134,7 +134,7 @@ func (a *acceptor) tryDispatch(ctx context.Context, conn net.Conn) (mustWait boo
 		a.forwarder.drop(s, reasonInternal)
 	})
 	sockutil.Unguard(s.conn) // a mover may need the socket's one filter
-	limitUnsent(s.conn)
+	tunnel.LimitUnsent(s.conn)
 	switch admitted := a.admit(&s); {
 	case admitted:
 		a.forwarder.enqueue(s)

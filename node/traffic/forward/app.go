@@ -34,8 +34,8 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 	}
 	c.forwarder.noteBystander()
 	if c.leg == nil {
-		c.pod.spliced.Store(c, contentUnread)
-		defer c.pod.spliced.Delete(c)
+		c.forwarder.spliced.Store(c, contentUnread)
+		defer c.forwarder.spliced.Delete(c)
 	}
 	app, err := c.pod.dialApp(ctx, c.dst, c.source(), c.socket)
 	c.releasePod()
@@ -65,7 +65,7 @@ func (c *connection) withReplay() net.Conn {
 // dialApp connects to the application on behalf of source, for as long as the connection from there
 // lasts; see [steal.DialQueue]. The calling goroutine must hold a reference.
 func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort, caller net.Conn) (net.Conn, error) {
-	app, err := p.dials.Dial(ctx, dst.Port(), caller, func(ctx context.Context) (steal.App, error) {
+	app, err := p.Dials.Dial(ctx, dst.Port(), caller, func(ctx context.Context) (steal.App, error) {
 		app, err := p.Backend.DialApp(ctx, dst, source)
 		if errors.Is(err, steal.ErrNoPort) {
 			p.health.NoteLimit(nodehealth.SourcePorts) // callers need no port of the pod to reach the application directly
@@ -80,7 +80,7 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort, caller ne
 		tunnel.Reset(app.Conn) // before the application can grant this caller what it grants the pod
 		return nil, app.SourceErr
 	}
-	limitUnsent(app.Conn)
+	tunnel.LimitUnsent(app.Conn)
 	return app.Conn, nil
 }
 
@@ -102,10 +102,10 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 	takesPort := slices.ContainsFunc(rules, func(r Rule) bool { return !r.SharesPort() })
 	hasFilter := slices.ContainsFunc(rules, Rule.ReadsRequests)
 	var conns []steal.ExistingConn
-	for key, content := range p.spliced.Range {
+	for key, content := range p.forwarder.spliced.Range {
 		c := key.(*connection)
 		wanted := takesPort || (hasFilter && content != contentNotHTTP)
-		if tcp, ok := c.socket.(*net.TCPConn); ok && wanted && c.port() == rules[0].Port {
+		if tcp, ok := c.socket.(*net.TCPConn); ok && wanted && c.pod.uid == p.uid && c.port() == rules[0].Port {
 			conns = append(conns, steal.DescribeConn(tcp, c.dst))
 		}
 	}
@@ -137,7 +137,7 @@ func (f *Forwarder) Adopt(ctx context.Context, pod *Pod, conn steal.ExistingConn
 		return err
 	}
 	in.accepted = time.Now()
-	limitUnsent(in.conn)
+	tunnel.LimitUnsent(in.conn)
 	f.enqueue(in)
 	return nil
 }

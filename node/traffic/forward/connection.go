@@ -33,6 +33,8 @@ type connection struct {
 	replay [][]byte
 	// kept is set if conn has outlasted its tunnel, between two requests.
 	kept bool
+	// mayHaveRun is set if the client may have acted on replay, which the application must then not get.
+	mayHaveRun bool
 }
 
 // run serves the connection until it closes and returns its outcome.

@@ -8,8 +8,8 @@
 //
 // For trivet's own client, a [Forwarder] opens a carrier stream and starts copying
 // without waiting for a response. If the client goes away before acknowledging the
-// stream, the data read so far is replayed to the application. The client gets a
-// report of such connections when it returns.
+// stream, the data read so far is replayed to the application, unless it may have run
+// a request whose method is not safe. The client gets a report of both kinds when it returns.
 //
 // For an upstream Telepresence client, nothing is read until the client has connected to
 // its target, so a failed attempt can be retried on another server. After
@@ -30,8 +30,8 @@
 //
 // If a port has a filter or a probe rule, package httproute serves its connections. Each
 // request goes to the first of: a probe rule, a filter, the intercept of the whole port,
-// the application. Callers are asked to reconnect, between requests, only when the agent stops or
-// yields, or under overload.
+// the application. The node lets go of a caller only when the agent stops or yields, or under
+// overload, and then waits for a moment without open requests. Only the end of a drain does not wait.
 //
 // Any other connection to a client is only followed. If that client is away or its intercept ends,
 // an idle HTTP/1 connection goes on with the router, and all others end.

@@ -7,6 +7,7 @@ import (
 	"context"
 	"log/slog"
 	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/health"
 	"trivet/internal/limit"
+	"trivet/internal/notify"
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
@@ -41,6 +43,9 @@ const (
 	// before a resolver retries at five seconds.
 	FlowHoldTimeout = 2 * time.Second
 )
+
+// lastCallTime is the most of a drain's time that is set aside for the requests of the last HTTP/2 callers.
+const lastCallTime = time.Minute
 
 // mailboxSize bounds the connections waiting for the actor to start their workers.
 const mailboxSize = 1024
@@ -82,6 +87,11 @@ type Forwarder struct {
 	dialer *upstream.Dialer
 	// tasks counts the unfinished functions passed to Go.
 	tasks atomic.Int64
+	// lastCall is broadcast for [httproute.Options.LastCall].
+	lastCall notify.Signal
+	// spliced has a *connection key for each TCP connection that goes to the application whole, as one
+	// does that has outlasted its agent. The value is its splicedContent.
+	spliced sync.Map
 }
 
 // message is a message to the forwarder actor.
@@ -240,8 +250,15 @@ func (f *Forwarder) drop(s inbound, cause reason) {
 	f.metrics.recordOutcome(outcomeReset, cause)
 }
 
-// Drain waits until no connection is open.
+// DismissBusy asks the HTTP/2 callers that have had no quiet moment to reconnect.
+func (f *Forwarder) DismissBusy() { f.lastCall.Broadcast() }
+
+// Drain waits until no connection is open. It calls DismissBusy shortly before the deadline of ctx.
 func (f *Forwarder) Drain(ctx context.Context) error {
+	if deadline, ok := ctx.Deadline(); ok {
+		left := time.Until(deadline)
+		defer time.AfterFunc(left-min(left/2, lastCallTime), f.DismissBusy).Stop()
+	}
 	_, err := actor.Ask(ctx, f.ref, func(r actor.Reply[struct{}]) message { return drainRequest{r} })
 	return err
 }

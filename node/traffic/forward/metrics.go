@@ -44,6 +44,7 @@ const (
 	reasonStopping       reason = "stopping"
 	reasonInternal       reason = "internal_error"
 	reasonCopyDropped    reason = "copy_dropped"
+	reasonUnconfirmed    reason = "unconfirmed"
 	// This explains only missed requests.
 	reasonHeadLimit reason = "head_limit"
 )
@@ -55,6 +56,7 @@ var reasonsByOutcome = map[outcome][]reason{
 	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit, reasonProbe},
 	outcomeReset: {
 		reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOverloaded, reasonStopping, reasonInternal, reasonCopyDropped,
+		reasonUnconfirmed,
 	},
 	outcomeRouted: {reasonClean},
 }

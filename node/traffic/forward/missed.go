@@ -25,6 +25,7 @@ const (
 	BypassOverloaded                = BypassCause(reasonOverloaded)
 	BypassNodeStalled   BypassCause = "node_stalled"
 	BypassAgentStarting BypassCause = "agent_starting"
+	BypassBacklogFull   BypassCause = "backlog_full"
 	BypassNotMoved      BypassCause = "not_moved"
 )
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
+	"trivet/internal/http/httpwatch"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/httproute"
@@ -67,6 +68,9 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 	switch err := c.spliceStream(ctx, st); {
 	case c.kept:
 		return c.classifyEnd(err)
+	case c.mayHaveRun:
+		c.pod.missed.add(to.Target, reasonUnconfirmed, true, 1)
+		return outcomeReset, reasonUnconfirmed
 	case c.replay != nil:
 		return outcomeApp, reasonOwnerAway
 	case errs.Reason(err) == tunnel.ReasonRejected:
@@ -82,6 +86,7 @@ const flowEndTimeout = 5 * time.Second
 // spliceStream copies between the connection and st until they close or the intercept
 // is removed. If st never reached the client, it sets c.replay and leaves the
 // connection open. So it does if st has ended between two requests, and then it also sets c.kept.
+// If st may have reached the client and must not be repeated, it sets c.mayHaveRun.
 func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error {
 	defer context.AfterFunc(ctx, func() {
 		st.Reset(errStopped)
@@ -103,6 +108,8 @@ func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error
 		c.replay = [][]byte{undelivered.Data}
 		if flow, ok := conn.(*carrier.Datagrams); ok {
 			c.replay = append(c.replay[:0], flow.Detach(undelivered.Data)...)
+			// Of the protocols over UDP, only DNS is known to be safe. The next datagram starts another flow.
+			c.mayHaveRun = undelivered.Sent > 0 && !c.isDNS
 		}
 	}
 	return err
@@ -114,7 +121,7 @@ func (c *connection) spliceFollowed(ctx context.Context, st *carrier.Stream) err
 	var follower httproute.Follower
 	err := carrier.SpliceObserved(c.to.interceptCtx, st, c.conn, &follower)
 	if undelivered, ok := errors.AsType[*carrier.UndeliveredError](err); ok {
-		c.replay = [][]byte{undelivered.Data}
+		c.replay, c.mayHaveRun = [][]byte{undelivered.Data}, !httpwatch.MayRepeat(undelivered.Data[:undelivered.Sent])
 	}
 	switch interrupted, ok := errors.AsType[*carrier.InterruptedError](err); {
 	case !ok:

@@ -3,18 +3,9 @@
 package forward
 
 import (
-	"net"
-
-	"golang.org/x/sys/unix"
-
-	"trivet/internal/sys/sockutil"
 	"trivet/node/nodehealth"
 	"trivet/node/traffic/httproute"
 )
-
-// maxUnsent bounds the data that a socket queues beyond the data in flight, in bytes. A smaller send
-// buffer would also limit the throughput of long paths.
-const maxUnsent = 256 << 10
 
 const (
 	bypassNote = ", so new connections go to the application until that ends"
@@ -72,15 +63,9 @@ func (p *Pod) CheckOverload() (_ Warning, overloaded bool) {
 // The end must be polled with CheckOverload.
 func (p *Pod) OverloadSeen() <-chan struct{} { return p.overloadSeen }
 
-func (p *Pod) signalOverload() {
+func signal(c chan<- struct{}) {
 	select {
-	case p.overloadSeen <- struct{}{}:
+	case c <- struct{}{}:
 	default: // already pending
 	}
-}
-
-// limitUnsent keeps a peer that does not read from filling megabytes of the kernel's memory.
-// It does nothing unless conn is an open TCP socket.
-func limitUnsent(conn net.Conn) {
-	_ = sockutil.WithFD(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
 }

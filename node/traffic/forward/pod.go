@@ -27,6 +27,7 @@ type inbound struct {
 	pod      *Pod
 	// idleTimeout overrides the tunnel's default if nonzero.
 	idleTimeout time.Duration
+	isDNS       bool
 	// probeSlot is set if the connection holds one of its pod's probeSlots.
 	probeSlot bool
 }
@@ -36,11 +37,15 @@ func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }
 // Pod is the state that an agent shares with its connections. It is reference
 // counted, because connections can outlive the agent.
 type Pod struct {
-	name      string
+	name, uid string
 	forwarder *Forwarder
 	Backend   steal.Backend
 	Routes    *Routes
 	Probes    *probes.Guard
+	// Dials holds the dials of the application.
+	Dials steal.DialQueue
+	// CheckListeners gets a value when the application's listeners may have stopped accepting.
+	CheckListeners chan struct{}
 	// Logger names the pod in its records. It may be replaced before the first use of the Pod.
 	Logger  *slog.Logger
 	tunnels TunnelOpener
@@ -54,15 +59,11 @@ type Pod struct {
 	probeSlots   chan struct{}
 	health       *nodehealth.PodWatch
 	overloadSeen chan struct{}
-	// spliced has a *connection key for each TCP connection that goes to the application whole.
-	// The value is its splicedContent.
-	spliced sync.Map
 	// unreadable holds, by Port, NotHTTP or usesTLS until the port receives a request, and then "".
 	unreadable        sync.Map
 	unreadableChanged chan struct{}
 	// idleTimeouts holds a *httproute.IdleTimeout for each Port that has been routed per request.
 	idleTimeouts sync.Map
-	dials        steal.DialQueue
 	// moving is held while a connection is taken from the application, which uses the listener.
 	moving sync.Mutex
 	// yielded is set once the next process owns the armed ports.
@@ -77,12 +78,13 @@ type Pod struct {
 // NewPod returns a Pod that owns backend and has one reference.
 func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels TunnelOpener) *Pod {
 	p := &Pod{
-		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
+		name: pod.Namespace + "/" + pod.Name, uid: pod.UID, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		Logger: f.cfg.Logger.With("pod", pod.Namespace+"/"+pod.Name), metrics: f.metrics, tunnels: tunnels, refs: 1,
 		forwarder: f, probeSlots: make(chan struct{}, maxProbeSlots), overloadSeen: make(chan struct{}, 1),
-		unreadableChanged: make(chan struct{}, 1),
+		unreadableChanged: make(chan struct{}, 1), CheckListeners: make(chan struct{}, 1),
 	}
-	p.health = f.cfg.Health.WatchPod(p.signalOverload)
+	p.Dials.OnFilling = func() { signal(p.CheckListeners) }
+	p.health = f.cfg.Health.WatchPod(func() { signal(p.overloadSeen) })
 	return p
 }
 

@@ -99,7 +99,7 @@ func (r *receiver) dispatch(flow *udp.Flow) {
 		dst: flow.LocalAddr().(*net.UDPAddr).AddrPort(), idleTimeout: r.forwarder.cfg.FlowIdleTimeout,
 	}
 	if r.dnsPorts[s.dst.Port()] {
-		s.idleTimeout = dnsTimeout
+		s.idleTimeout, s.isDNS = dnsTimeout, true
 	}
 	r.forwarder.enqueue(s)
 }

@@ -58,8 +58,5 @@ func (p *Pod) Unreadable(port Port) string {
 func (p *Pod) UnreadableChanged() <-chan struct{} { return p.unreadableChanged }
 
 func (p *Pod) signalUnreadable() {
-	select {
-	case p.unreadableChanged <- struct{}{}:
-	default:
-	}
+	signal(p.unreadableChanged)
 }

@@ -352,6 +352,8 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 			tunnel.Reset(conn)
 			return
 		}
+		tunnel.LimitUnsent(conn)
+		tunnel.LimitUnsent(app.Conn)
 		tunnel.Splice(p.ctx, &tee{Conn: conn, backend: p, dst: r.original(conn.LocalAddr()), app: app.Conn}, app.Conn)
 	})
 }

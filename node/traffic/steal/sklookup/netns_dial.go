@@ -114,6 +114,7 @@ func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from ne
 		if err := hide(c, dst.Addr()); err != nil {
 			return err
 		}
+		steal.LimitBuffers(ctx, c)
 		unexempt, err := p.exempt(src, dst)
 		if err != nil {
 			return err
