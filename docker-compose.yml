@@ -87,7 +87,7 @@ services:
     environment: {TRIVET_NODE_CONTAINERD_COMPOSE_PROJECT: "${COMPOSE_PROJECT_NAME:?}"}
     user: "0:0"
     pid: host
-    cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, DAC_OVERRIDE, DAC_READ_SEARCH, NET_RAW, SETUID, SETGID, KILL, LEASE, SYSLOG]
+    cap_add: [SYS_ADMIN, NET_ADMIN, NET_BIND_SERVICE, SYS_PTRACE, DAC_OVERRIDE, DAC_READ_SEARCH, NET_RAW, SETUID, SETGID, KILL, LEASE, SYSLOG]
     security_opt: ["no-new-privileges:true", "apparmor:unconfined", "seccomp:unconfined", "label:disable"]
     healthcheck:
       <<: *healthcheck

@@ -21,7 +21,7 @@ type Context struct {
 	Pinned      bool     `json:"pinned,omitempty" doc:"Connect only to the servers that this context lists. If false, the client also saves the addresses that the servers advertise in the credentials directory, and uses them as fallbacks."`
 	Credentials string   `json:"credentials,omitempty" doc:"Directory with ca.crt, tls.crt and tls.key. A relative path is resolved against the directory of the context file."`
 	Namespace   string   `json:"namespace,omitempty" doc:"Default namespace."`
-	OwnPrograms bool     `json:"ownPrograms,omitempty" doc:"Set by trivet dev if the workloads are your own programs, which you edit in place. A catch then repeats each read, and a replay goes to the workload itself, even if it writes."`
+	OwnPrograms bool     `json:"ownPrograms,omitempty" doc:"Set by trivet dev if the workloads are your own programs, which you edit in place. A replay then goes to the workload itself, even if it writes."`
 
 	// Kubernetes is set by [LoadContext] if the cluster comes from a kubeconfig. Servers is
 	// then optional, and the credentials are unused.

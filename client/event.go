@@ -35,6 +35,9 @@ const (
 	EventRemoved EventKind = "removed"
 	// EventWarning reports a recoverable problem in Message and Hint.
 	EventWarning EventKind = "warning"
+	// EventIdleConnections names, in Message, connections that are older than the intercept and have carried
+	// nothing yet. If they turn out to be HTTP/2, an EventWarning follows.
+	EventIdleConnections EventKind = "idle-connections"
 	// EventConnection means that an inbound connection has reached the local process.
 	EventConnection EventKind = "connection"
 	// EventClosed means that a connection has closed. It sets BytesIn, BytesOut and

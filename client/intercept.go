@@ -11,6 +11,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/notify"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
 )
 
@@ -59,7 +60,9 @@ type Intercept struct {
 	passedAt time.Time        // of the last report of a request on an older connection
 	losses   map[string]*loss // by reason
 	warnings errs.Repeats
-	err      error // why it ended; nil if by Close
+	// olderEvents counts the events that have named older connections.
+	olderEvents map[carrierv1.Warning_Older]int
+	err         error // why it ended; nil if by Close
 }
 
 // Intercept creates an intercept. It returns as soon as the manager has accepted

@@ -55,6 +55,10 @@ type InterceptSpec struct {
 	// connections. The node answers the container's probes, and
 	// refuses the intercept if one is an exec probe.
 	Replace bool
+	// Reconnect asks the callers of older connections whose requests would be missed to reconnect, as a
+	// graceful restart of the pod would. Some callers then fail the requests that they have queued.
+	// A wiretap or a catch with Reconnect also needs the permission to steal.
+	Reconnect bool
 	// Force replaces a conflicting intercept whose client is disconnected.
 	Force bool
 	// Lease, if positive, ends the intercept after this duration.
@@ -159,7 +163,7 @@ func (s InterceptSpec) resolveTarget(ctx context.Context) (netip.AddrPort, error
 func (s InterceptSpec) request(session string, local netip.Addr) *sessionv1.CreateInterceptRequest {
 	req := &sessionv1.CreateInterceptRequest{
 		SessionId: session, Name: s.Name, Namespace: s.Namespace, Workload: s.Workload, LocalAddress: local.String(),
-		Wiretap: s.Wiretap || s.Catch != nil, Replace: s.Replace, Force: s.Force,
+		Wiretap: s.Wiretap || s.Catch != nil, Replace: s.Replace, Force: s.Force, Reconnect: s.Reconnect,
 		Container: s.Container, Catch: s.Catch.toProto(),
 	}
 	if s.Lease > 0 {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"maps"
+	"strings"
 
 	nodev1 "trivet/proto/trivet/node/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
@@ -65,6 +66,8 @@ type InterceptPod struct {
 	Name, Node string
 	// Err says why the pod does not redirect its traffic. It is nil if it does.
 	Err error
+	// Bypassing describes the pod's connections that the intercept does not get, or is empty.
+	Bypassing string
 }
 
 // Status returns the current status, which belongs to the caller.
@@ -99,6 +102,7 @@ func (it *Intercept) Status() InterceptStatus {
 		if p.GetState() != nodev1.PodState_POD_STATE_INTERCEPTED {
 			pod.Err = problemError(p.GetProblem())
 		}
+		pod.Bypassing = strings.Join(p.GetBypassing(), "; ")
 		status.Pods = append(status.Pods, pod)
 	}
 	return status

@@ -230,6 +230,9 @@ func (t *tx) describeInterceptCommand(res *commandv1.Result) auditText {
 		if op.CreateIntercept.GetForce() {
 			text.action = "intercept.create.force"
 		}
+		if spec.GetReconnect() {
+			text.detail += " --reconnect"
+		}
 		if msg := res.GetMessage(); msg != "" {
 			text.detail += ": " + msg
 		}

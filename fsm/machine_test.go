@@ -231,6 +231,9 @@ func TestMinVersionOfEveryOperation(t *testing.T) {
 	if _, ok := MinVersion(&commandv1.Command{}); ok {
 		t.Error("a command without an operation has a version")
 	}
+	if version, _ := MinVersion(cmdCreate("session", &commandv1.InterceptSpec{Reconnect: true})); version != 3 {
+		t.Errorf("an intercept that asks callers to reconnect has version %d, want 3", version)
+	}
 }
 
 // An empty operation must neither panic nor create a row.

@@ -11,7 +11,8 @@ import (
 )
 
 // CommandVersion is the highest command version that this build supports. Version 2 adds to the rules of
-// version 1, and is unambiguous; see [setAside]. Version 3 restores a backup.
+// version 1, and is unambiguous; see [setAside]. Version 3 restores a backup, and has intercepts that ask
+// callers to reconnect.
 const CommandVersion uint32 = 3
 
 // firstOp is the lowest field number of an operation in a command.
@@ -101,6 +102,9 @@ func MinVersion(c *commandv1.Command) (version uint32, ok bool) {
 	op, ok := appliers[reflect.TypeOf(c.GetOp())]
 	if !ok {
 		return 0, false
+	}
+	if c.GetCreateIntercept().GetSpec().GetReconnect() {
+		return 3, true
 	}
 	if c.GetReportSandboxes() != nil {
 		return 2, true // logs have it at version 1, but not every server of that version knows it

@@ -139,6 +139,8 @@ func (r *Root) CheckPolicy(identity string, spec *commandv1.InterceptSpec) (*com
 		return p, denied("copying traffic")
 	case !spec.GetWiretap() && !p.GetAllowSteal():
 		return p, denied("stealing traffic")
+	case spec.GetReconnect() && !p.GetAllowSteal():
+		return p, denied("asking callers to reconnect")
 	case spec.GetReplace() && !p.GetAllowReplace():
 		return p, denied("replacing the container")
 	case p.GetRequireFilter() && !hasFilter(spec):

@@ -528,7 +528,7 @@ func spec(a arguments) *commandv1.InterceptSpec {
 		ContainerName: a.get("container", ""), HeaderFilters: pairs(a.named["header"]),
 		PathFilters: a.named["path"], PodPorts: a.named["pod-port"],
 		Carriers: a.has("carriers"), Wiretap: a.has("wiretap"), Replace: a.has("replace"), NoDefaultPort: a.has("no-default-port"),
-		ServiceName: a.get("only-service", ""), OnlyServicePods: a.get("only-service", "") != "",
+		ServiceName: a.get("only-service", ""), OnlyServicePods: a.get("only-service", "") != "", Reconnect: a.has("reconnect"),
 	}
 }
 

@@ -53,7 +53,7 @@ func (u *devUser) checkFix() {
 	u.t.Helper()
 	u.run("trivet catch api --for 1m --save bug.har", "/price/0")
 	u.run("trivet catch api --for 1m --status 2xx --count 4 --save good.har", "--diff")
-	u.run("grep -c repeats good.har", "4")
+	u.run(`grep -c '"repeats": \[\]' good.har`, "4")
 	u.run("trivet replay good.har --diff", "before your change")
 	u.run("! trivet replay bug.har --expect 2xx", "The replay went to api itself")
 	u.run("trivet run api --network proxy -- true", "shares localhost with api")

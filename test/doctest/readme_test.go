@@ -46,6 +46,9 @@ func TestREADMEOnOwnPrograms(t *testing.T) {
 	if n := strings.Count(api.Stderr(), "wrote"); n != 1 {
 		t.Errorf("api got the write %d times", n)
 	}
+	if n := strings.Count(api.Stderr(), "read /clicked"); n != 1 {
+		t.Errorf("api got the caught read %d times", n)
+	}
 	u.runOnce("! "+expect, "now 500")
 
 	u.runOnce(`sed -i 's/500, "broken"/200, "fixed"/; s/EUR/USD/' reloading.py`)

@@ -219,7 +219,7 @@ func (m *meshTest) countRequests(t *testing.T) {
 func (m *meshTest) interceptByKey(t *testing.T) {
 	must(t, m.call(toApp))
 	source, _, _ := net.SplitHostPort(m.http1.peer)
-	p := m.ann.startPersonal(t, "web", "-p", m.local.port, "--key", toAnn.name)
+	p := m.ann.startPersonal(t, "web", "-p", m.local.port, "--key", toAnn.name, "--reconnect")
 	keyed := recipient{toAnn.name, "baggage", "trivet=" + toAnn.name}
 	m.awaitTakeover(t, keyed)
 	for _, to := range []recipient{keyed, toApp} {
@@ -247,7 +247,7 @@ func (m *meshTest) interceptAll(t *testing.T) {
 	must(t, m.call(toApp))
 	before := m.listConnections(t)
 	for _, flags := range [][]string{nil, {"--replace"}} {
-		i := m.ann.intercept(t, "all", append([]string{"web", "-p", m.local.port}, flags...)...)
+		i := m.ann.intercept(t, "all", append([]string{"web", "-p", m.local.port, "--reconnect"}, flags...)...)
 		if flags != nil {
 			m.ns.awaitPaused(t, m.ns.pods(t, "app=web")[0], true)
 		} else {

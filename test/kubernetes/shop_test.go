@@ -256,7 +256,8 @@ func (s *shopTest) testChannel(t *testing.T) {
 	must(t, err)
 	for i := range 3 {
 		name := fmt.Sprint("alice-", i)
-		term := s.start(t, ".", quickStartCommand(t, "payments", cluster.Sample()+" -name "+name))
+		command := quickStartCommand(t, "payments", cluster.Sample()+" -name "+name)
+		term := s.start(t, ".", strings.Replace(command, " -- ", " --reconnect -- ", 1))
 		awaitServer(t, term, call, name)
 		if i == 0 {
 			s.forgetFailures(t)

@@ -158,6 +158,9 @@ func TestCatchOnEveryPod(t *testing.T) {
 	wait.Until(t, "both pods are listed", func() bool {
 		return strings.Count(c.MustRun(t, "list", "-A", "-o", "json").Out, `"node-`) >= 2*len(ports)
 	})
+	if r := c.Trivet(t, harness.ClientContext, "catch", "stock", "--reconnect"); r.Code == 0 || !strings.Contains(r.Err, "steal") {
+		t.Errorf("catch --reconnect = %+v, want a denial that names the permission", r)
+	}
 	startCLI(t, "catch", c.Env(harness.ClientContext), "catch", "store").await(t, `Waiting for requests.*81.*82`)
 	p := startCLI(t, "catch", c.Env(harness.ClientContext), "catch", "stock", "--slower-than", "1ms", "--count", "2")
 	p.await(t, `stock:80 \(2 of 2 pods\): slower than 1ms`)

@@ -265,7 +265,8 @@ func TestCatchBesidePipelining(t *testing.T) {
 	p.await(t, `\d+ requests could not be checked, because responses on an older connection may belong to other requests`)
 	p.await(t, "POST /plain/")
 	wait.Until(t, "the status counts the connections", func() bool {
-		return strings.Contains(c.MustRun(t, "status", harness.Workload, "--route", "/").Out, "5 older connections whose requests may overlap")
+		return strings.Contains(c.MustRun(t, "status", harness.Workload, "--route", "/").Out,
+			"5 older connections from "+plain.LocalAddr().(*net.TCPAddr).IP.String()+" whose requests may overlap")
 	})
 	stop()
 	requireNoError(t, load.Wait())

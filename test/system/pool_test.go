@@ -76,6 +76,11 @@ func servePooledApp() {
 		body, _ := io.ReadAll(r.Body)
 		_, _ = w.Write(body)
 	})
+	http.HandleFunc("/slow", func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		time.Sleep(20 * time.Millisecond) // the work
+		_, _ = w.Write(body)
+	})
 	http.HandleFunc("/events", func(w http.ResponseWriter, _ *http.Request) {
 		for range time.Tick(20 * time.Millisecond) {
 			_, _ = io.WriteString(w, "data: tick\n")
@@ -143,7 +148,7 @@ func TestBusyPool(t *testing.T) {
 	t.Cleanup(local.Stop)
 	start := func() *harness.Intercept {
 		i := c.StartIntercept(t, harness.InterceptOptions{Name: "pool", LocalPort: httpPort, Port: fmt.Sprint(pooledHTTPPort), Args: []string{
-			"--header", "x-dev=me", "--port", fmt.Sprint(ln.Addr().(*net.TCPAddr).Port, ":", pooledGRPCPort),
+			"--header", "x-dev=me", "--port", fmt.Sprint(ln.Addr().(*net.TCPAddr).Port, ":", pooledGRPCPort), "--reconnect",
 		}})
 		i.Await(t, waitTimeout, "active", 0)
 		began := time.Now()
@@ -157,7 +162,6 @@ func TestBusyPool(t *testing.T) {
 		awaitAtLeast(t, "requests", &l.app, 50)
 	}
 	i := start()
-	awaitEventText(t, i, "warning", "older HTTP/2 connections")
 
 	// The streams are reported and keep working.
 	ping := func() {

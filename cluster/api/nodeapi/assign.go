@@ -132,6 +132,7 @@ func toIntercept(root *fsm.Root, row *commandv1.InterceptRow, pods []*commandv1.
 		PathFilters:    spec.GetPathFilters(),
 		Wiretap:        spec.GetWiretap(),
 		Replace:        spec.GetReplace(),
+		Reconnect:      spec.GetReconnect(),
 		LeaseUntil:     parent.GetLeaseUntil(),
 		Catch:          spec.GetCatch(),
 		TargetHost:     spec.GetTargetHost(),

@@ -296,6 +296,11 @@ func (s *Service) describePods(root *fsm.Root, w *commandv1.WorkloadRow, ports [
 			described.Problem = carrierapi.ToProblem(problem)
 			described.Problem.Message = s.cfg.Sessions.Redact(problem.Message)
 		}
+		for _, row := range ports {
+			if _, report := fsm.PodView(row, pod.GetUid()); report.GetBypassing() != "" {
+				described.Bypassing = append(described.Bypassing, report.GetBypassing())
+			}
+		}
 		out = append(out, described)
 	}
 	return out

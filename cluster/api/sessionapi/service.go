@@ -214,6 +214,7 @@ func toCommand(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptReque
 		PathFilters:   filter.GetPaths(),
 		Wiretap:       req.GetWiretap(),
 		Replace:       req.GetReplace(),
+		Reconnect:     req.GetReconnect(),
 		Carriers:      true,
 		Catch:         req.GetCatch(),
 	}

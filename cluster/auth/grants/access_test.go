@@ -300,3 +300,10 @@ func TestAdopt(t *testing.T) {
 		t.Errorf("Adopt() without the grant = %v, leaving %v", err, row())
 	}
 }
+
+func TestReconnectNeedsSteal(t *testing.T) {
+	got := InterceptRequests(&commandv1.InterceptSpec{Namespace: "a", Workload: "web", Wiretap: true, Reconnect: true})
+	if want := []Request{{"a", "web", Copy}, {"a", "web", Steal}}; !slices.Equal(got, want) {
+		t.Errorf("InterceptRequests() = %v, want %v", got, want)
+	}
+}

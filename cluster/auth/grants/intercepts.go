@@ -23,7 +23,8 @@ func InterceptRequests(spec *commandv1.InterceptSpec) []Request {
 	if spec.GetWiretap() {
 		reqs = append(reqs, Request{Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), Verb: Copy})
 	}
-	if !spec.GetWiretap() || spec.GetReplace() {
+	// A user who may only look must not disturb the callers.
+	if !spec.GetWiretap() || spec.GetReplace() || spec.GetReconnect() {
 		reqs = append(reqs, Request{Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), Verb: Steal})
 	}
 	if spec.GetReplace() {

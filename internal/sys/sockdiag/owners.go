@@ -22,19 +22,27 @@ type descriptor struct{ pid, fd int }
 
 // FindOwners searches the processes in ns for the given sockets. It skips processes that it cannot read.
 func FindOwners(ns *netns.Handle, sockets []Socket) Owners {
+	var pids []int
+	procs, _ := procfs.AllProcs()
+	for _, proc := range procs {
+		if id, err := netns.Identify(fmt.Sprintf("/proc/%d/ns/net", proc.PID)); err == nil && id == ns.ID() {
+			pids = append(pids, proc.PID)
+		}
+	}
+	return FindOwnersAmong(pids, sockets)
+}
+
+// FindOwnersAmong is like [FindOwners] for some processes, which may be in any namespace.
+func FindOwnersAmong(pids []int, sockets []Socket) Owners {
 	wanted := map[uint32]bool{}
 	for _, s := range sockets {
 		wanted[s.Inode] = true
 	}
 	owners := Owners{}
-	procs, _ := procfs.AllProcs()
-	for _, proc := range procs {
-		if id, err := netns.Identify(fmt.Sprintf("/proc/%d/ns/net", proc.PID)); err != nil || id != ns.ID() {
-			continue
-		}
-		_ = visitSockets(proc.PID, func(inode uint32, fd int) {
+	for _, pid := range pids {
+		_ = visitSockets(pid, func(inode uint32, fd int) {
 			if wanted[inode] {
-				owners[inode] = descriptor{proc.PID, fd}
+				owners[inode] = descriptor{pid, fd}
 			}
 		})
 	}

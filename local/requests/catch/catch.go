@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -55,11 +54,13 @@ type Spec struct {
 	Filter client.HTTPFilter
 	// KeepAll is set if the caller saves the matches to a file, whose masked values the history must then keep.
 	KeepAll bool
+	// Reconnect is as in [client.InterceptSpec].
+	Reconnect bool
 	// Catch holds the conditions. [Run] returns at its Limit.
 	client.Catch
 }
 
-// A Handler receives the progress of [Run], on the goroutine that called it. All fields are required.
+// A Handler receives the progress of [Run], on the goroutine that called it. All fields but Note are required.
 type Handler struct {
 	// Ready is called once, when the pods have begun to watch. There is a status for each port.
 	Ready func([]client.InterceptStatus)
@@ -67,6 +68,8 @@ type Handler struct {
 	Match func(inspector.Detail) error
 	// Warn receives an error, possibly with a hint, that says why requests are being missed.
 	Warn func(error)
+	// Note receives each [client.EventIdleConnections].
+	Note func(client.Event)
 	// Recover is called when the pods watch again after a warning.
 	Recover func()
 }
@@ -90,6 +93,7 @@ func (s Spec) intercepts() (specs []client.InterceptSpec) {
 			Port:      port,
 			Filter:    s.Filter,
 			Catch:     &s.Catch,
+			Reconnect: s.Reconnect,
 		}
 		if i > 0 {
 			spec.Name += fmt.Sprint("-", i+1)
@@ -137,11 +141,7 @@ func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 		records.Release(session.Close(ctx) == nil) // after a failure, the next catch or intercept removes this one
 	}()
 	w := &watcher{Handler: h, session: session, run: run, records: records, limit: uint64(max(spec.Limit, 0))}
-	// Slow requests are caught for their time, and repeats would only add to the load.
-	if cfg.Context.OwnPrograms && spec.SlowerThan == 0 {
-		w.own = &Dialer{Pool: cfg.Pool}
-		defer w.own.Close()
-	}
+	w.isOwn = cfg.Context.OwnPrograms
 	err = w.start(startCtx, spec)
 	// Unlike an intercept, a catch takes no traffic away, so the user need not choose a port.
 	if len(spec.Ports) == 0 && errs.Code(err) == codes.InvalidArgument {
@@ -207,8 +207,8 @@ type watcher struct {
 	ready   bool
 	// troubled is set from a warning about the pods until they watch again.
 	troubled bool
-	// own is nil unless reads are repeated.
-	own *Dialer
+	// isOwn is set if the workloads are the user's own programs.
+	isOwn bool
 }
 
 func (w *watcher) start(ctx context.Context, spec Spec) error {
@@ -223,18 +223,15 @@ func (w *watcher) start(ctx context.Context, spec Spec) error {
 }
 
 func (w *watcher) watch(ctx, startCtx context.Context) error {
-	findEnd := sync.OnceValue(time.Now)
 	for wait := startCtx; w.limit == 0 || w.matches < w.limit; {
 		e, err := w.session.Next(wait)
-		// Requests that were waiting for the repeats of others are still reported after the end.
-		isBacklog := func() bool { return w.own != nil && err == nil && e.Time.Before(findEnd()) }
 		switch {
-		case ctx.Err() != nil && !isBacklog():
+		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case err != nil:
 			wait, err = ctx, w.checkStart(startCtx)
 		default:
-			err = w.handle(ctx, e)
+			err = w.handle(e)
 		}
 		if err != nil {
 			return err
@@ -266,14 +263,14 @@ func (w *watcher) checkStart(ctx context.Context) error {
 	return nil
 }
 
-func (w *watcher) handle(ctx context.Context, e client.Event) error {
+func (w *watcher) handle(e client.Event) error {
 	if e.Missed > 0 {
 		w.matches += e.Missed
 		w.Warn(fmt.Errorf("%d matching requests came too fast to be listed", e.Missed))
 	}
 	switch e.Kind {
 	case client.EventCaught:
-		return w.report(ctx, e)
+		return w.report(e)
 	case client.EventActive, client.EventResumed:
 		w.checkReady()
 	case client.EventRenewed:
@@ -287,6 +284,10 @@ func (w *watcher) handle(ctx context.Context, e client.Event) error {
 		}
 		w.troubled = true
 		w.Warn(problem)
+	case client.EventIdleConnections:
+		if w.Note != nil {
+			w.Note(e)
+		}
 	case client.EventWaiting:
 		if w.ready {
 			w.troubled = true
@@ -314,19 +315,18 @@ func (w *watcher) checkReady() {
 	w.ready, w.troubled = true, false
 }
 
-func (w *watcher) report(ctx context.Context, e client.Event) error {
+func (w *watcher) report(e client.Event) error {
 	w.matches++
 	d, err := w.run.Save(e.ID)
+	if err == nil && w.isOwn {
+		err = w.run.MarkOwn(d.ID)
+	}
 	switch {
 	case errs.Code(err) == codes.NotFound:
 		w.Warn(err)
 		return nil
 	case err != nil:
 		return err
-	}
-	// Without repeats, a replay learns from the new build what varies.
-	if err := w.repeat(ctx, d); err != nil && ctx.Err() == nil {
-		w.Warn(fmt.Errorf("cannot repeat %s to learn what varies in its response: %w", d.ID, err))
 	}
 	d.NodeStart = e.Start
 	for _, pod := range w.intercepts[0].Status().Pods {

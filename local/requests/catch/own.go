@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/http"
 	"slices"
 	"time"
 
@@ -14,37 +13,14 @@ import (
 	"trivet/client/capture"
 	"trivet/internal/errs"
 	"trivet/internal/timing/retry"
-	"trivet/local/requests/inspector"
-	"trivet/local/requests/verdict"
 )
 
 const (
-	// repeats is how often a read is sent again. Two answers often agree by chance.
-	repeats = 3
-	// repeatDelay lets a clock with seconds tick after the caught response.
-	repeatDelay = time.Second
-	// repeatTimeout is how much longer than the caught request suggests the repeats may take.
-	repeatTimeout = 5 * time.Second
 	// noticeDelay is how long a reloader may take to notice an edit. Django looks once a second, and nodemon waits as long.
 	noticeDelay = 1500 * time.Millisecond
 	// reloadTimeout is how long a program may take to listen again after an edit, and reloadInterval the time between attempts.
 	reloadTimeout, reloadInterval = 20 * time.Second, 200 * time.Millisecond
 )
-
-// repeat saves further answers to a read while the build that gave the first one still runs.
-func (w *watcher) repeat(ctx context.Context, d inspector.Detail) error {
-	isComparable := d.Status >= http.StatusOK && d.Status < http.StatusInternalServerError && !d.Response.Partial
-	if w.own == nil || !isComparable || d.Unreplayable != "" || !new(verdict.Rules).IsRead(d) {
-		return nil
-	}
-	if err := retry.Sleep(ctx, min(repeatDelay, time.Until(d.Start.Add(d.Duration+repeatDelay)))); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, repeats*d.Duration+repeatTimeout)
-	defer cancel()
-	// It does not wait for a program that is restarting, because that would be another build.
-	return w.run.Repeat(ctx, d.ID, repeats, func(ctx context.Context) (net.Conn, error) { return w.own.dialOnce(ctx, d.Destination) })
-}
 
 // A Dialer connects to the workloads of a context with [client.Context.OwnPrograms], past any intercept.
 // It is not safe for concurrent use.

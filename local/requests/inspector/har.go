@@ -96,7 +96,7 @@ type harSource struct {
 	// has revealed as one. With it, the capture alone gives the same placeholders again.
 	Recurring harList[[2]int] `json:"recurring,omitempty"`
 	// Repeats is as in [Request].
-	Repeats harList[harRepeat] `json:"repeats,omitempty"`
+	Repeats harList[harRepeat] `json:"repeats,omitzero"`
 }
 
 func encodeHAREntry(id string, e *capture.Exchange, recurring [][2]int, repeats ...harRepeat) (json.RawMessage, error) {

@@ -39,6 +39,9 @@ type harList[T any] []T
 func (l *harList[T]) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 	const usualItems = 8
 	*l = nil
+	if d.PeekKind() == '[' {
+		*l = harList[T]{} // an empty list of repeats differs from none
+	}
 	return eachItem(d, func() error {
 		if len(*l) == maxListItems {
 			return errLongList

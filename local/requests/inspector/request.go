@@ -35,7 +35,8 @@ func HasPlaceholder(s string) bool {
 type Request struct {
 	// Detail is the recording, masked. For a file, its ID is as in "bug.har#1".
 	Detail
-	// Repeats has further answers that the same build gave during the catch, masked. They show what varies by itself.
+	// Repeats is nil unless the answer is from a program that its user edits in place. Earlier releases have put
+	// further answers of the same build here, masked. They show what varies by itself.
 	Repeats []Detail
 	// MasksOthers is set if the recording may mask the credentials of other requests, which an answer does not.
 	MasksOthers bool

@@ -30,8 +30,7 @@ const (
 // A Run adds finished requests to the history, for a process that takes no replays and
 // therefore does not call [Register].
 type Run struct {
-	saver    *saver
-	stateDir string
+	saver *saver
 }
 
 // NewRun returns a Run for the requests in store. stateDir is the CLI's state directory.
@@ -40,7 +39,7 @@ func NewRun(stateDir string, store *capture.Store) (*Run, error) {
 	if err := a.create(); err != nil {
 		return nil, err
 	}
-	return &Run{&saver{store: store, archive: a, run: a.newRunName(), files: map[uint64]bool{}}, stateDir}, nil
+	return &Run{&saver{store: store, archive: a, run: a.newRunName(), files: map[uint64]bool{}}}, nil
 }
 
 // KeepEvicted makes the history keep the requests that the store evicts, for a caller that saves at most [MaxSaved].

@@ -65,7 +65,7 @@ func (t *trial) runAgainstEarlier(ctx context.Context) (err error) {
 			e.addRound(t.compareWithAll(t.now, old, excuses))
 			e.stepped = t.findStep(slices.Concat(old[1:], answers), excuses)
 		case len(answers) > 1:
-			// The catch has not repeated the request, so only the build can show what varies.
+			// A catch does not repeat a request, so only the build can show what varies.
 			findings := t.compareWithAll(t.was, answers, func(f finding) bool { return excuses(f.reverse()) })
 			for i, f := range findings {
 				findings[i] = f.reverse()

@@ -93,6 +93,9 @@ func TestTimeExcusesNoMistake(t *testing.T) {
 		if r := checkEdit(t, builds[0], builds[1], 3, 21*time.Hour, nil); r.Differences == nil {
 			t.Errorf("%s: no difference", name)
 		}
+		if r := checkEdit(t, builds[0], builds[1], 0, 21*time.Hour, nil); r.Differences == nil && r.NotChecked == "" {
+			t.Errorf("%s: has passed on the one answer of a catch", name)
+		}
 	}
 	reloaded := answering(t, "the cluster", 200, `["USD"]`)
 	if r := checkEdit(t, fixed(`["EUR"]`), fixed(`["USD"]`), 3, time.Minute, reloaded); r.Differences == nil {

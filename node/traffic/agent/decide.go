@@ -74,6 +74,8 @@ type route struct {
 	waiting bool
 	// named is set if the intercept names its container.
 	named bool
+	// reconnect is set if the callers of older connections may be asked to reconnect.
+	reconnect bool
 	// refusal is set in mode refused.
 	refusal refusal
 }
@@ -85,7 +87,8 @@ func (r route) isRouted() bool { return r.mode == away || r.mode == serve }
 func (r route) hasPort() bool { return r.Port.Number != 0 }
 
 func (r route) equal(o route) bool {
-	return r.Rule.Equal(o.Rule) && r.mode == o.mode && r.waiting == o.waiting && r.named == o.named && r.refusal == o.refusal
+	return r.Rule.Equal(o.Rule) && r.mode == o.mode && r.waiting == o.waiting && r.named == o.named && r.reconnect == o.reconnect &&
+		r.refusal == o.refusal
 }
 
 // A plan is the state that the driver must establish. It is immutable once sent.
@@ -184,6 +187,8 @@ func decideRoute(in inputs, intercept *nodev1.Intercept, prev route, handingOver
 		return route{mode: refused, refusal: asRefusal(err)}, false
 	}
 	r := route{Rule: rule, waiting: waiting, named: intercept.GetContainer() != ""}
+	// A Telepresence client has no such option. Its own agent ends the open connections of a port that it takes.
+	r.reconnect = intercept.GetReconnect() || (rule.Transport == forward.GRPCTunnel && !rule.SharesPort())
 	switch {
 	case kept:
 		r.mode = away

@@ -98,6 +98,8 @@ type routeState struct {
 	late bool
 	// resumed is set for a tap that has been in effect before, in this process or an earlier one.
 	resumed bool
+	// knowsIdle is set for a tap whose owner has been told of the idle older connections.
+	knowsIdle bool
 
 	// err says why the route is not in effect, and notPaused why its container runs
 	// although it is replaced. Each plan sets them anew.
@@ -306,6 +308,7 @@ func (d *driver) steer(p plan) {
 	for _, r := range d.routes {
 		d.settleRoute(r, p)
 	}
+	d.tendCaptures()
 	d.setMovers()
 }
 

@@ -5,6 +5,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -95,27 +96,41 @@ func connsToReset(conns []steal.ExistingConn, queued map[netip.AddrPort]bool) (d
 	return due, next
 }
 
-// setMovers runs a mover for each port that has routes in effect whose connections are to be moved.
+// setMovers runs a mover for each port with connections that are to be moved or dismissed.
 func (d *driver) setMovers() {
-	wanted := map[forward.Port][]forward.Rule{}
+	wanted := map[forward.Port][]*routeState{}
 	for _, r := range d.portRoutes() {
-		if r.inEffect && !d.overloaded && !r.Replace && r.Port.Protocol == steal.TCP {
-			wanted[r.Port] = append(wanted[r.Port], r.Rule)
+		if r.inEffect && !r.Replace && r.Port.Protocol == steal.TCP {
+			wanted[r.Port] = append(wanted[r.Port], r)
 		}
 	}
-	for port, m := range d.movers {
-		if wanted[port] == nil {
-			m.stop()
-			delete(d.movers, port)
-		}
+	ports := slices.Concat(slices.Collect(maps.Keys(wanted)), slices.Collect(maps.Keys(d.movers)), slices.Collect(maps.Keys(d.captures)))
+	for _, port := range ports { // a repetition changes nothing
+		d.setMover(port, wanted[port])
 	}
-	for port, rules := range wanted {
-		slices.SortFunc(rules, func(a, b forward.Rule) int { return cmp.Compare(a.Intercept, b.Intercept) })
-		if m := d.movers[port]; m != nil {
-			m.setRules(rules)
-		} else {
-			d.movers[port] = d.startMover(rules)
-		}
+}
+
+func (d *driver) setMover(port forward.Port, routes []*routeState) {
+	var orders moverOrders
+	var asks bool
+	if !d.overloaded {
+		slices.SortFunc(routes, func(a, b *routeState) int { return cmp.Compare(a.Intercept, b.Intercept) })
+		orders.owners, asks = listOwners(routes)
+		orders.dismissed = d.listDismissed(port)
+	}
+	m := d.movers[port]
+	if m != nil {
+		orders.asker = m.asker // which only this goroutine sets
+	}
+	orders.asker = d.setAsker(orders.asker, port, asks)
+	switch isWanted := len(orders.owners)+len(orders.dismissed) > 0; {
+	case isWanted && m != nil:
+		m.setOrders(orders)
+	case isWanted:
+		d.movers[port] = d.startMover(port, orders)
+	case m != nil:
+		m.stop()
+		delete(d.movers, port)
 	}
 }
 

@@ -39,7 +39,8 @@ func TestInterceptFieldsReachTheRule(t *testing.T) {
 		Unused: []string{
 			"Namespace", "Workload", "OnlyPods", // select the pods
 			"State", "Pods", "Bypassing", "LeaseUntil", // decide whether the rule is in effect, and what is reported
-			"Metadata", // served to the application
+			"Reconnect", // concerns the connections that the rule does not get
+			"Metadata",  // served to the application
 		},
 	}.Check(t)
 }

@@ -32,13 +32,12 @@ const (
 var errMoveNeedsRoot = errors.New("the node needs root to take over an open connection, unless the port is in the workload's routedPorts")
 
 // A mover watches the connections that bypass the routes of a port, and brings one onto the routing
-// path when a route wants its request; see package takeover. It runs beside the driver.
+// path when a route wants its request; see package takeover. It also ends the HTTP/1 connections that a
+// catch with --reconnect cannot read. It runs beside the driver.
 type mover struct {
 	cfg  *Config
 	pod  *forward.Pod
 	port forward.Port
-	// reconnector gets every connection, and finds out by itself which are gRPC.
-	reconnector *takeover.Reconnector
 	// start runs a loop until the driver stops.
 	start func(loop func(context.Context))
 	// stop leaves the sockets free for the next mover. Moves that have begun go on.
@@ -49,8 +48,10 @@ type mover struct {
 	bypassing atomic.Pointer[string]
 	changed   chan<- struct{}
 
-	mu    sync.Mutex // guards the remaining fields, and those of conns
-	rules []forward.Rule
+	mu sync.Mutex // guards the remaining fields, and those of conns
+	moverOrders
+	// hasNamedIdle is set once the present owners know of the idle connections.
+	hasNamedIdle bool
 	// watcher is nil unless there are connections. stopWatcher ends its loop.
 	watcher     *takeover.Watcher
 	watcherErr  error
@@ -58,6 +59,34 @@ type mover struct {
 	conns       map[uint64]*oldConn // by cookie
 	// moved keeps a connection that fell back to the application from being moved again.
 	moved map[netip.AddrPort]bool
+}
+
+// moverOrders says what a mover is to do.
+type moverOrders struct {
+	// owners want the requests that their rules select.
+	owners []owner
+	// asker gets every connection, and finds out by itself which are HTTP/2.
+	asker *asker
+	// dismissed has the callers whose connections are to end after their next request.
+	dismissed map[netip.AddrPort]bool
+}
+
+func (o moverOrders) equal(p moverOrders) bool {
+	isSame := func(a, b owner) bool { return a.Equal(b.Rule) && a.reconnect == b.reconnect }
+	return slices.EqualFunc(o.owners, p.owners, isSame) && o.asker == p.asker && maps.Equal(o.dismissed, p.dismissed)
+}
+
+// list returns the connections of a port that the orders concern.
+func (o moverOrders) list(pod *forward.Pod, port forward.Port) ([]steal.ExistingConn, error) {
+	var rules []forward.Rule
+	for _, owner := range o.owners {
+		rules = append(rules, owner.Rule)
+	}
+	if len(rules) > 0 {
+		return listExisting(pod, rules...)
+	}
+	conns, err := listDirect(pod, port)
+	return slices.DeleteFunc(conns, func(c steal.ExistingConn) bool { return !o.dismissed[c.From] }), err
 }
 
 // An oldConn is a connection that bypasses the routes.
@@ -102,14 +131,13 @@ func (c *oldConn) recordScan(now takeover.Progress) {
 
 // startMover returns once the connections that exist now are watched, so that a route which is
 // reported to be in effect misses none of their requests.
-func (d *driver) startMover(rules []forward.Rule) *mover {
+func (d *driver) startMover(port forward.Port, orders moverOrders) *mover {
 	m := &mover{
-		cfg: d.cfg, pod: d.pod, port: rules[0].Port, rules: rules, start: d.start, rescan: make(chan struct{}, 1), changed: d.reapply,
+		cfg: d.cfg, pod: d.pod, port: port, moverOrders: orders, start: d.start, rescan: make(chan struct{}, 1), changed: d.reapply,
 		conns: map[uint64]*oldConn{}, moved: map[netip.AddrPort]bool{},
 	}
 	m.bypassing.Store(new(""))
 	stopped, stop := context.WithCancel(context.Background())
-	m.reconnector = d.startReconnector(stopped, m.port)
 	m.scan()
 	done := make(chan struct{})
 	// A socket has room for one filter, so the next mover must not overlap with this one.
@@ -125,21 +153,32 @@ func (d *driver) startMover(rules []forward.Rule) *mover {
 	return m
 }
 
-// setRules applies to the next request.
-func (m *mover) setRules(rules []forward.Rule) {
+// setOrders applies to the next request.
+func (m *mover) setOrders(orders moverOrders) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !slices.EqualFunc(m.rules, rules, forward.Rule.Equal) {
-		m.rules = rules
-		m.configureLocked()
-		signal(m.rescan)
+	if m.equal(orders) {
+		return
 	}
+	if orders.asker != m.asker {
+		for _, c := range m.conns {
+			if c.watched {
+				orders.asker.add(c.From, c.Dup)
+			}
+		}
+	}
+	m.moverOrders, m.hasNamedIdle = orders, false
+	m.configureLocked()
+	signal(m.rescan)
 }
 
 func (m *mover) configureLocked() {
 	var clues []string
-	for _, r := range m.rules {
-		clues = append(clues, r.Filter.Clue())
+	for _, o := range m.owners {
+		clues = append(clues, o.Filter.Clue())
+	}
+	if len(m.dismissed) > 0 {
+		clues = append(clues, "") // any request will do
 	}
 	if m.watcher != nil {
 		m.watcher.SetClues(clues...)
@@ -162,6 +201,7 @@ func (m *mover) run(ctx context.Context) {
 	for {
 		select {
 		case <-poll:
+			m.nameOlder() // before a listing forgets those that have just reconnected
 		case <-m.rescan:
 			start, scans, nextScan = time.Now(), 0, time.Now()
 		case <-ctx.Done():
@@ -187,9 +227,9 @@ func (m *mover) run(ctx context.Context) {
 // scan watches new connections and forgets connections that have ended. It reports whether none is left.
 func (m *mover) scan() (isEmpty bool) {
 	m.mu.Lock()
-	rules := m.rules
+	orders := m.moverOrders
 	m.mu.Unlock()
-	listed, err := listExisting(m.pod, rules...)
+	listed, err := orders.list(m.pod, m.port)
 	if err != nil {
 		m.cfg.Logger.Warn("failed to list existing connections; retrying", "port", m.port, "err", err)
 		return false
@@ -244,7 +284,7 @@ func (m *mover) scanConn(existing steal.ExistingConn) {
 	}
 	c.watched, c.err = err == nil, err
 	if err == nil {
-		m.reconnector.Add(c.From, c.Dup)
+		m.asker.add(c.From, c.Dup)
 	}
 }
 

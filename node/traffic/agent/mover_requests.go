@@ -5,19 +5,15 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 
 	"trivet/internal/http/http1"
 	"trivet/node/traffic/forward"
+	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
 )
-
-// passedHTTP2 names no request, because HPACK headers cannot be decoded without all earlier ones.
-var passedHTTP2 = forward.Warning{
-	Message: "requests on older HTTP/2 connections are missed until their callers reconnect",
-	Hint:    "the pod answers them; " + forward.ReconnectHint,
-}
 
 // handle acts on what a caller has sent.
 func (m *mover) handle(e takeover.Event) {
@@ -26,8 +22,10 @@ func (m *mover) handle(e takeover.Event) {
 	c := m.conns[e.Cookie]
 	isWatched := c != nil && c.watched
 	switch {
-	case e.Hold != nil && isWatched && slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return mayTake(r, e) }):
-		m.startMoveLocked(c, e.Hold)
+	case e.Hold != nil && isWatched && slices.ContainsFunc(m.owners, func(o owner) bool { return mayTake(o.Rule, e) }):
+		m.startMoveLocked(c, e.Hold, m.cfg.Forwarder.Adopt)
+	case e.Hold != nil && isWatched && m.dismissed[c.From] && e.Hold.Certain && e.Head.Upgrade == nil:
+		m.startMoveLocked(c, e.Hold, m.cfg.Forwarder.Dismiss)
 	case e.Hold != nil:
 		e.Hold.Close()
 	case !isWatched:
@@ -35,11 +33,6 @@ func (m *mover) handle(e takeover.Event) {
 		m.recordPassedLocked(c, e.Head)
 	case e.Kind > c.kind:
 		c.kind = e.Kind
-		if c.kind == takeover.HTTP2 {
-			for _, r := range m.rules {
-				m.pod.Warn(r.Target, passedHTTP2)
-			}
-		}
 	}
 }
 
@@ -53,13 +46,16 @@ func mayTake(r forward.Rule, e takeover.Event) bool {
 	return selects(r, e.Head) && (e.Hold.Certain || r.Filter == nil || r.Filter.HasKey())
 }
 
+// A moveFunc is [forward.Forwarder.Adopt] or [forward.Forwarder.Dismiss].
+type moveFunc func(context.Context, *forward.Pod, steal.ExistingConn, *takeover.Hold) error
+
 // startMoveLocked takes over a connection whose request is held. If that fails, the request passes
 // and is reported like any other.
-func (m *mover) startMoveLocked(c *oldConn, hold *takeover.Hold) {
+func (m *mover) startMoveLocked(c *oldConn, hold *takeover.Hold, move moveFunc) {
 	conn := c.ExistingConn
 	m.start(func(ctx context.Context) {
 		defer hold.Close()
-		err := m.cfg.Forwarder.Adopt(ctx, m.pod, conn, hold)
+		err := move(ctx, m.pod, conn, hold)
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		switch {
@@ -68,11 +64,28 @@ func (m *mover) startMoveLocked(c *oldConn, hold *takeover.Hold) {
 			m.pod.RecordHTTP(m.port)
 			m.forgetLocked(c)
 			m.moved[conn.From] = true
-		case !errors.Is(err, takeover.ErrBusy) && !errors.Is(err, os.ErrClosed):
-			m.cfg.Logger.Debug("failed to move existing connection", "source", conn.From, "err", err)
-			c.err = err
+		case !errors.Is(err, takeover.ErrBusy) && !errors.Is(err, os.ErrClosed) && ctx.Err() == nil:
+			m.noteFailedMoveLocked(c, err)
 		}
 	})
+}
+
+// noteFailedMoveLocked says at once why a connection has not moved, because it may be about to end.
+func (m *mover) noteFailedMoveLocked(c *oldConn, err error) {
+	if c.err == nil {
+		m.cfg.Logger.Warn("failed to move existing connection", "source", c.From, "err", err)
+	}
+	if !errors.Is(err, takeover.ErrReset) {
+		c.err = err
+		m.warnFailedLocked(err)
+		return
+	}
+	for _, o := range m.owners {
+		m.pod.Warn(o.Target, forward.Warning{
+			Message: fmt.Sprintf("a request on an older connection to port %d has failed during its takeover", m.port.Number),
+			Hint:    "send it again; the cause: " + err.Error(),
+		})
+	}
 }
 
 // recordPassedLocked reports a request that went to the application to the rules that would have selected it.
@@ -86,9 +99,9 @@ func (m *mover) recordPassedLocked(c *oldConn, req *http1.Request) {
 	if req != nil && req.Upgrade == nil {
 		c.kind = takeover.Request // its body must not be taken for another protocol
 	}
-	for _, r := range m.rules {
-		if r.Filter == nil || (req != nil && selects(r, req)) {
-			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
+	for _, o := range m.owners {
+		if o.Filter == nil || (req != nil && selects(o.Rule, req)) {
+			m.pod.RecordBypassed(o.Target, forward.BypassNotMoved, 1)
 		}
 	}
 }

@@ -3,82 +3,95 @@
 package agent
 
 import (
-	"fmt"
-	"slices"
+	"net/netip"
 	"strings"
 
-	"trivet/internal/stringsx"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/takeover"
 )
 
-// maxCallers is the number of addresses that a report names.
-const maxCallers = 3
-
-// splitLocked returns the connections that are immovable and the connections that are not.
-func (m *mover) splitLocked() (immovable, waiting []*oldConn) {
+// listCallersLocked returns the caller of each connection that satisfies f.
+func (m *mover) listCallersLocked(f func(*oldConn) bool) (callers []netip.Addr) {
 	for _, c := range m.conns {
-		if c.isImmovable() {
-			immovable = append(immovable, c)
-		} else {
-			waiting = append(waiting, c)
+		if f(c) {
+			callers = append(callers, c.From.Addr())
 		}
 	}
-	return immovable, waiting
+	return callers
 }
 
 // publishLocked updates the description for "trivet status". It must fit in a pod's report.
 func (m *mover) publishLocked() {
 	var parts []string
-	immovable, waiting := m.splitLocked()
-	if len(immovable) > 0 {
-		parts = append(parts, describeConns(immovable)+" (streaming or not movable)")
+	if immovable := m.listCallersLocked((*oldConn).isImmovable); len(immovable) > 0 {
+		parts = append(parts, describeCallers(immovable, "older connection")+" (streaming or not movable)")
 	}
-	if len(waiting) > 0 {
-		parts = append(parts, describeConns(waiting)+" (until taken over)")
+	if waiting := m.listCallersLocked(func(c *oldConn) bool { return !c.isImmovable() }); len(waiting) > 0 {
+		parts = append(parts, describeCallers(waiting, "older connection")+" (until taken over)")
 	}
 	if text := strings.Join(parts, " and "); *m.bypassing.Swap(&text) != text {
 		signal(m.changed)
 	}
 }
 
-// warn tells each owner about the connections that will not move. The messages name no pod and
-// no count, so that the owner sees each of them once.
-func (m *mover) warn() {
+func (m *mover) newNamerLocked() namer {
+	return namer{pod: m.pod, podName: m.cfg.Pod.Name, asker: m.asker}
+}
+
+// nameOlder tells each owner about the connections that are HTTP/2 or may be, and about all if none can move.
+func (m *mover) nameOlder() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, c := range m.conns {
-		for _, r := range m.rules {
-			switch {
-			case c.isOtherProtocol() && r.ReadsRequests():
-				m.pod.RecordUnreadable(r, forward.NotHTTP)
-			case !c.isImmovable(), c.kind == takeover.HTTP2:
-			case c.err != nil:
-				m.pod.Warn(r.Target, forward.Warning{
-					Message: fmt.Sprintf("requests on some older connections to port %d cannot be checked, and go to the pod",
-						r.Port.Number),
-					Hint: "new connections are not affected; the cause: " + c.err.Error(),
-				})
-			default:
-				m.pod.Warn(r.Target, forward.Warning{
-					Message: fmt.Sprintf("some older connections to port %d are streams or not HTTP, and stay with the pod",
-						r.Port.Number),
-					Hint: "if you need one of them, make its caller reconnect",
-				})
-			}
+	heard := map[netip.Addr]bool{}
+	for _, addr := range m.listCallersLocked(func(c *oldConn) bool { return c.kind != takeover.Silent || c.requests > 0 }) {
+		heard[addr] = true
+	}
+	idle := m.listCallersLocked(func(c *oldConn) bool { return c.watched && !heard[c.From.Addr()] })
+	http2 := m.listCallersLocked(func(c *oldConn) bool { return c.kind == takeover.HTTP2 })
+	n := m.newNamerLocked()
+	for _, o := range m.owners {
+		n.warnMissed(o, describeCallers(http2, "older HTTP/2 connection"), len(http2))
+		if !m.hasNamedIdle {
+			n.noteIdle(o, idle)
 		}
+	}
+	m.hasNamedIdle = true
+	if m.watcherErr != nil {
+		m.warnFailedLocked(m.watcherErr)
 	}
 }
 
-// describeConns returns text such as "2 older connections from 10.0.0.1, 10.0.0.2".
-func describeConns(conns []*oldConn) string {
-	var callers []string
-	for _, c := range conns {
-		callers = append(callers, c.From.Addr().String())
+// warnFailedLocked tells each owner about the connections that cannot be watched or moved for the same reason as err.
+func (m *mover) warnFailedLocked(err error) {
+	failed := m.listCallersLocked(func(c *oldConn) bool { return c.err != nil && c.err.Error() == err.Error() })
+	for _, o := range m.owners {
+		m.newNamerLocked().warnStaying(o, failed, "requests there cannot be checked, and go to the pod",
+			"new connections are not affected; the cause: "+err.Error())
 	}
-	slices.Sort(callers)
-	if callers = slices.Compact(callers); len(callers) > maxCallers {
-		callers = append(callers[:maxCallers], "...")
+}
+
+// warn tells each owner about the connections that have not moved in some time, and will not.
+func (m *mover) warn() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	causes, hasOtherProtocol := map[string]error{}, false
+	for _, c := range m.conns {
+		hasOtherProtocol = hasOtherProtocol || c.isOtherProtocol()
+		if c.err != nil {
+			causes[c.err.Error()] = c.err
+		}
 	}
-	return stringsx.Count(len(conns), "older connection") + " from " + strings.Join(callers, ", ")
+	for _, err := range causes {
+		m.warnFailedLocked(err)
+	}
+	for _, o := range m.owners {
+		if hasOtherProtocol && o.ReadsRequests() {
+			m.pod.RecordUnreadable(o.Rule, forward.NotHTTP)
+		}
+		streams := m.listCallersLocked(func(c *oldConn) bool {
+			isUnreadable := c.isOtherProtocol() && o.ReadsRequests()
+			return c.isImmovable() && c.err == nil && c.kind != takeover.HTTP2 && !isUnreadable
+		})
+		m.newNamerLocked().warnStaying(o, streams, "these are streams or not HTTP", "if you need one of them, make its caller reconnect")
+	}
 }

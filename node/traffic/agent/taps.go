@@ -7,10 +7,8 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"trivet/internal/runtime/panics"
-	"trivet/internal/stringsx"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal/proxy"
 	"trivet/node/traffic/tap"
@@ -30,6 +28,7 @@ type capture struct {
 	// done is closed when the capture has ended. err then says why, unless it was stopped.
 	done chan struct{}
 	err  error
+	olderConns
 }
 
 // tapRoutes returns the usable catches and wiretaps that have a port.
@@ -80,11 +79,12 @@ func (d *driver) startCapture(port forward.Port, watchErr error) error {
 	stopped, stop := context.WithCancel(context.Background())
 	c := &capture{reader: d.pod.NewTapReader(port, source, func() { signal(d.reapply) }), done: make(chan struct{})}
 	c.stop = func() {
+		c.asker = d.setAsker(c.asker, port, false)
 		stop()
 		<-c.done
 	}
 	d.captures[port] = c
-	d.reconnectOlder(stopped, port)
+	c.olderConns = d.listOlder(port)
 	d.start(func(ctx context.Context) {
 		defer func() {
 			close(c.done)
@@ -130,24 +130,4 @@ func (d *driver) settleTap(r *routeState) {
 		d.pod.RecordBypassed(r.Target, forward.BypassAgentStarting, 0)
 	}
 	r.inEffect, r.resumed = true, true
-}
-
-// describeUnread describes the connections whose requests a tap misses, or returns "".
-func (d *driver) describeUnread(r *routeState) string {
-	c := d.captures[r.Port]
-	if c == nil {
-		return ""
-	}
-	var parts []string
-	status := c.reader.Status()
-	if status.HTTP2 > 0 {
-		parts = append(parts, stringsx.Count(status.HTTP2, "older HTTP/2 connection"))
-	}
-	if status.Unknown > 0 {
-		parts = append(parts, stringsx.Count(status.Unknown, "older connection")+" without readable requests")
-	}
-	if status.Unpaired > 0 && r.Catch != nil {
-		parts = append(parts, stringsx.Count(status.Unpaired, "older connection")+" whose requests may overlap")
-	}
-	return strings.Join(parts, ", ")
 }

@@ -115,6 +115,16 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 // Adopt moves the connection of a held request away from the application, and serves it like a stolen
 // one. If the node is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
 func (f *Forwarder) Adopt(ctx context.Context, pod *Pod, conn steal.ExistingConn, hold *takeover.Hold) error {
+	return f.adopt(ctx, pod, conn, hold, func(moved net.Conn) net.Conn { return moved })
+}
+
+// Dismiss is like Adopt, and gives the held request "Connection: close". The application then ends the
+// connection after its response, as in a graceful restart.
+func (f *Forwarder) Dismiss(ctx context.Context, pod *Pod, conn steal.ExistingConn, hold *takeover.Hold) error {
+	return f.adopt(ctx, pod, conn, hold, func(moved net.Conn) net.Conn { return tunnel.WithReader(moved, hold.MarkLast(moved)) })
+}
+
+func (f *Forwarder) adopt(ctx context.Context, pod *Pod, conn steal.ExistingConn, hold *takeover.Hold, wrap func(net.Conn) net.Conn) error {
 	if f.cfg.Health.Measure().Refusal != nil {
 		return takeover.ErrBusy
 	}
@@ -138,6 +148,7 @@ func (f *Forwarder) Adopt(ctx context.Context, pod *Pod, conn steal.ExistingConn
 	}
 	in.accepted = time.Now()
 	tunnel.LimitUnsent(in.conn)
+	in.conn = wrap(in.conn)
 	f.enqueue(in)
 	return nil
 }

@@ -90,7 +90,7 @@ func (m *missedCounts) subtract(key missedKey, count uint64) {
 func (f *Forwarder) Report(ctx context.Context, pod *Pod) {
 	for tick.Wait(ctx, reportInterval) == nil {
 		for _, e := range pod.warnings.collect(pod.Routes) {
-			warning := &carrierv1.Warning{Intercept: e.intercept, Message: e.Message, Hint: e.Hint}
+			warning := &carrierv1.Warning{Intercept: e.intercept, Message: e.Message, Hint: e.Hint, Older: e.older}
 			e.pending = !f.sendReport(ctx, e.client, &carrierv1.Open{Target: &carrierv1.Open_Warning{Warning: warning}})
 		}
 		for key, count := range pod.missed.snapshot() {

@@ -21,21 +21,11 @@ import (
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-var (
-	unsearched = Warning{
-		Message: "some responses were not searched to their end: " +
-			"they exceed 1 MiB (4 MiB decompressed), have an unreadable encoding, or came too fast",
-		Hint: "if the request that you want is not caught, select it with --route or -H",
-	}
-	unreadHTTP2 = Warning{
-		Message: "the requests on an older HTTP/2 connection cannot be read until its caller reconnects",
-		Hint:    ReconnectHint,
-	}
-)
-
-// ReconnectHint says how to get at the requests of an older HTTP/2 connection.
-const ReconnectHint = "trivet asks gRPC callers to reconnect, so send a call again; restart other callers; " +
-	"'trivet status WORKLOAD' shows whether such connections are left"
+var unsearched = Warning{
+	Message: "some responses were not searched to their end: " +
+		"they exceed 1 MiB (4 MiB decompressed), have an unreadable encoding, or came too fast",
+	Hint: "if the request that you want is not caught, select it with --route or -H",
+}
 
 // NewTapReader returns the Reader for the catches and wiretaps that [Pod.SetRules] gives to a port.
 // It calls onStatus when its status has changed. The caller must hold a reference while it runs.
@@ -138,8 +128,7 @@ func (o *tapOwner) ReportUnsearched() { o.pod.Warn(o.Target, unsearched) }
 // ReportObstacle implements [tap.Owner].
 func (o *tapOwner) ReportObstacle(obstacle httpwatch.Obstacle) {
 	switch {
-	case obstacle == httpwatch.MidHTTP2:
-		o.pod.Warn(o.Target, unreadHTTP2)
+	case obstacle == httpwatch.MidHTTP2: // the agent names these connections
 	case o.ReadsRequests() && obstacle == httpwatch.UsesTLS:
 		o.pod.RecordUnreadable(o.Rule, usesTLS)
 	case o.ReadsRequests() && obstacle == httpwatch.NotHTTP:

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"trivet/internal/stringsx"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
 const (
@@ -32,9 +33,14 @@ func (w Warning) String() string {
 // Warn schedules w for the owner of t, which must have a route. It does not block.
 // The owner sees equal warnings once, even if several pods send them. Upstream clients
 // see only the warnings that precede the review.
-func (p *Pod) Warn(t Target, w Warning) {
+func (p *Pod) Warn(t Target, w Warning) { p.WarnOlder(t, w, carrierv1.Warning_OLDER_UNSPECIFIED, 0) }
+
+// WarnOlder is like [Pod.Warn] for a warning that names count older connections. It takes the place of
+// one with the same kind and hint that has named fewer, and is otherwise a repetition of that.
+func (p *Pod) WarnOlder(t Target, w Warning, kind carrierv1.Warning_Older, count int) {
 	w = Warning{Message: stringsx.Truncate(w.Message, maxWarningText), Hint: stringsx.Truncate(w.Hint, maxWarningText)}
-	if !p.warnings.add(t, w) {
+	e := &warningEntry{Warning: w, intercept: t.Intercept, client: t.Client, older: kind, count: count, pending: t.Transport == Carrier}
+	if !p.warnings.add(e) {
 		p.metrics.warningsDropped.Inc()
 	}
 }
@@ -53,6 +59,9 @@ func (p *Pod) Warnings(intercept string) []Warning {
 type warningEntry struct {
 	Warning
 	intercept, client string
+	// older and count are as for [Pod.WarnOlder].
+	older carrierv1.Warning_Older
+	count int
 	// pending is set until the client confirms. Only the report loop uses it.
 	pending bool
 }
@@ -63,20 +72,28 @@ type warningLog struct {
 	entries map[string][]*warningEntry // guarded by mu; by intercept
 }
 
-// add records w unless it is a repetition. It returns false if the log is full.
-func (l *warningLog) add(t Target, w Warning) bool {
+// hasSubjectOf reports whether e and o are about the same problem.
+func (e *warningEntry) hasSubjectOf(o *warningEntry) bool {
+	return e.older == o.older && e.Hint == o.Hint && (e.count > 0 || e.Message == o.Message)
+}
+
+// add records e unless it is a repetition. It returns false if the log is full.
+func (l *warningLog) add(e *warningEntry) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	list := l.entries[t.Intercept]
-	switch {
-	case slices.ContainsFunc(list, func(e *warningEntry) bool { return e.Warning == w }):
+	list := l.entries[e.intercept]
+	switch i := slices.IndexFunc(list, e.hasSubjectOf); {
+	case i >= 0:
+		if e.count > list[i].count {
+			list[i] = e
+		}
 		return true
 	case len(list) == maxWarnings:
 		return false
 	case l.entries == nil:
 		l.entries = map[string][]*warningEntry{}
 	}
-	l.entries[t.Intercept] = append(list, &warningEntry{w, t.Intercept, t.Client, t.Transport == Carrier})
+	l.entries[e.intercept] = append(list, e)
 	return true
 }
 

@@ -34,16 +34,17 @@
 //
 // # HTTP/2
 //
-// HTTP/2 has state that cannot be moved, so a [Reconnector] asks a gRPC caller to open its next streams
+// HTTP/2 has state that cannot be moved, so a [Reconnector] asks the caller to open its next streams
 // on a new connection. It follows the frames in copies of the connection's packets, from a response
 // that answers a request which it has seen. The kernel then accepts its GOAWAY frame only if the
 // server has written nothing since the end of a frame, and checks that under the socket's lock.
-// A gRPC client repeats the calls that it had queued. Other HTTP/2 clients may fail them, and are not asked.
+// A caller may fail the requests that it had queued, and nothing on the wire shows whether it will. A
+// Reconnector therefore runs only where a user has asked for it.
 //
 // Connections of other protocols are left alone: nothing shows when they could be closed.
 //
 // # Requirements
 //
 // The package needs Linux 5.10 with BTF, CAP_NET_ADMIN, CAP_NET_RAW, and CAP_SYS_ADMIN or CAP_BPF
-// and CAP_PERFMON.
+// and CAP_PERFMON. To move a connection to a privileged port, it needs CAP_NET_BIND_SERVICE.
 package takeover

@@ -42,6 +42,9 @@ var (
 	errUnclear      = errors.New("the application's last response cannot be told from its answer to the node")
 )
 
+// ErrReset is in the error of a takeover that has failed too late to leave the connection with its server.
+var ErrReset = errors.New("the connection is reset")
+
 var statusLine = lazyregexp.New(`^HTTP/1\.[01] \d{3}\b`)
 
 // A Server gives access to the server of a held request.
@@ -82,7 +85,7 @@ func (d *drainedSocket) reset() {
 
 // Drain waits until the server has answered all requests before the held one, and has let go of the
 // connection. [Hold.Move] must follow. The error is ErrBusy if only this request cannot be taken.
-func (h *Hold) Drain(ctx context.Context, server Server) error {
+func (h *Hold) Drain(ctx context.Context, server Server) (err error) {
 	request := []byte(lastRequestLine + "\r\n")
 	if host := h.head.Get("host"); host != nil {
 		request = fmt.Appendf(nil, "%sHost: %s\r\n\r\n", lastRequestLine, host)
@@ -98,6 +101,7 @@ func (h *Hold) Drain(ctx context.Context, server Server) error {
 		return err
 	}
 	h.drained = d
+	defer markReset(&err)
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
 	if err := h.awaitClose(ctx, len(control)+answerSlack); err != nil {
@@ -118,6 +122,12 @@ func (h *Hold) Drain(ctx context.Context, server Server) error {
 	return err
 }
 
+func markReset(err *error) {
+	if *err != nil {
+		*err = fmt.Errorf("%w: %w", ErrReset, *err)
+	}
+}
+
 // ask sends request to the server on a new connection, and then in place of the held request. It
 // returns the answer to the first. After an error, the server's socket has received nothing.
 func (h *Hold) ask(ctx context.Context, d *drainedSocket, request []byte) (control []byte, _ error) {
@@ -125,6 +135,9 @@ func (h *Hold) ask(ctx context.Context, d *drainedSocket, request []byte) (contr
 	// The socket will acknowledge the request, and must not acknowledge more than the caller has sent.
 	if err != nil || len(request) > len(h.start) || !h.mayStartRequest(before) {
 		return nil, errors.Join(err, ErrBusy)
+	}
+	if err := h.prepareTwin(d.Socket); err != nil {
+		return nil, err
 	}
 	control, err = askControl(ctx, d.server, request)
 	if err != nil {

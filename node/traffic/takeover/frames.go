@@ -4,7 +4,6 @@ package takeover
 
 import (
 	"bytes"
-	"encoding/binary"
 	"time"
 
 	"trivet/internal/http/http1"
@@ -18,10 +17,6 @@ const (
 	settleTime = 100 * time.Millisecond
 	// maxUnread is the number of consecutive segments without frames that show another protocol.
 	maxUnread = 1000
-	// grpcPrefixSize is the size of the flag and the length before a gRPC message.
-	grpcPrefixSize = 5
-	// fullFrameSize is the size in bytes of the frames into which a long message is cut, unless the server allows more.
-	fullFrameSize = 16 << 10
 )
 
 // A frameChain follows the frames of one direction, from the first segment that starts like one.
@@ -34,9 +29,8 @@ type frameChain struct {
 	inBlock bool
 }
 
-// consume calls found for each frame that starts in a segment, until one is invalid. rest is the part
-// of the segment that follows the frame's header.
-func (c *frameChain) consume(data []byte, found func(h frameHeader, rest []byte)) {
+// consume calls found for each frame that starts in a segment, until one is invalid.
+func (c *frameChain) consume(data []byte, found func(frameHeader)) {
 	for c.following = true; ; {
 		skipped := min(c.remaining, len(data))
 		n := copy(c.header[c.filled:], data[skipped:])
@@ -50,7 +44,7 @@ func (c *frameChain) consume(data []byte, found func(h frameHeader, rest []byte)
 			return
 		}
 		c.filled, c.remaining, c.inBlock = 0, h.length, h.hasFields() && h.flags&flagEndHeaders == 0
-		found(h, data)
+		found(h)
 	}
 }
 
@@ -62,9 +56,6 @@ type frameReader struct {
 	// proven is set while output follows from the response to such a frame. A body may resemble
 	// frames, but it does not answer them.
 	proven bool
-	// awaitsBody is the newest stream, until its first DATA frame. isGRPC is set once such a frame starts a gRPC message.
-	awaitsBody uint32
-	isGRPC     bool
 	// next is the sequence number after the output so far.
 	next uint32
 	// outputAt is when the server last wrote, and zero if the caller has since replied to all of it.
@@ -100,29 +91,17 @@ func isOtherProtocol(data []byte) bool {
 	return isRequest || bytes.HasPrefix(data, []byte("HTTP/1.")) || bytes.HasPrefix(data, []byte("\x17\x03\x03"))
 }
 
-func (r *frameReader) noteRequest(h frameHeader, rest []byte) {
-	if h.kind == frameData && h.stream == r.awaitsBody {
-		r.awaitsBody, r.isGRPC = 0, r.isGRPC || startsGRPCMessage(h, rest)
-	}
+func (r *frameReader) noteRequest(h frameHeader) {
 	if h.kind != frameHeaders {
 		return
 	}
 	if r.opened == nil || len(r.opened) == maxOpened {
 		r.opened = map[uint32]frameHeader{}
 	}
-	r.opened[h.stream], r.awaitsBody = h, h.stream
+	r.opened[h.stream] = h
 }
 
-// startsGRPCMessage reports whether a DATA frame holds one message, or is filled by the start of one.
-func startsGRPCMessage(h frameHeader, payload []byte) bool {
-	if len(payload) < grpcPrefixSize || payload[0] > 1 {
-		return false
-	}
-	size := grpcPrefixSize + int(binary.BigEndian.Uint32(payload[1:]))
-	return size == h.length || (size > h.length && h.length >= fullFrameSize)
-}
-
-func (r *frameReader) noteResponse(h frameHeader, _ []byte) {
+func (r *frameReader) noteResponse(h frameHeader) {
 	request, isOpened := r.opened[h.stream]
 	isEcho := h == request
 	r.proven = r.proven || (h.kind == frameHeaders && isOpened && !isEcho)
@@ -141,7 +120,7 @@ func (r *frameReader) skip(d sniff.Direction, n int) {
 		return
 	}
 	// The gap may hide a GOAWAY, after which the caller opens no stream.
-	*chain, r.opened, r.awaitsBody, r.proven = frameChain{}, nil, 0, false
+	*chain, r.opened, r.proven = frameChain{}, nil, false
 }
 
 // isAtBoundary reports whether a frame may follow the output so far.
@@ -149,8 +128,6 @@ func (r *frameReader) isAtBoundary() bool {
 	return r.proven && !r.hopeless && r.output.filled+r.output.remaining == 0 && !r.output.inBlock
 }
 
-// mayGoAway reports whether a GOAWAY costs the caller nothing. It refuses the requests that the caller has
-// queued, and only gRPC has its clients repeat those. They are fewest once the caller has acted on the output so far.
-func (r *frameReader) mayGoAway(now time.Time) bool {
-	return r.isGRPC && now.Sub(r.outputAt) >= settleTime
-}
+// isSettled reports whether the caller has acted on the output so far. It then has the fewest queued
+// requests, which a GOAWAY may fail.
+func (r *frameReader) isSettled(now time.Time) bool { return now.Sub(r.outputAt) >= settleTime }

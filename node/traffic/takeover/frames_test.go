@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"strings"
 	"testing"
-	"time"
 
 	"trivet/node/traffic/sniff"
 )
@@ -14,34 +13,6 @@ import (
 func makeFrame(kind, flags byte, stream uint32, payload string) string {
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(payload))<<8|uint32(kind))
 	return string(binary.BigEndian.AppendUint32(append(b, flags), stream)) + payload
-}
-
-const emptyMessage = "\x00\x00\x00\x00\x00"
-
-func makeCall(stream uint32, body string) string {
-	return makeFrame(frameHeaders, flagEndHeaders, stream, "\x83\x86\x84") + makeFrame(frameData, 1, stream, body)
-}
-
-func TestOnlyGRPCCallersAreAsked(t *testing.T) {
-	long := "\x00\x00\x10\x00\x00" + strings.Repeat("x", fullFrameSize-grpcPrefixSize)
-	for name, tc := range map[string]struct {
-		input string
-		want  bool
-	}{
-		"empty message":      {makeCall(7, emptyMessage), true},
-		"compressed message": {makeCall(7, "\x01\x00\x00\x00\x02hi"), true},
-		"long message":       {makeCall(7, long), true},
-		"no body":            {makeFrame(frameHeaders, flagEndHeaders|1, 7, "\x82\x86\x84"), false},
-		"JSON":               {makeCall(7, `{"a": 1}`), false},
-		"MP4":                {makeCall(7, "\x00\x00\x00\x18ftypmp42"), false},
-		"middle of a body":   {makeCall(7, "first") + makeFrame(frameData, 0, 7, long), false},
-	} {
-		var r frameReader
-		r.read(sniff.Segment{Direction: sniff.Input, Data: []byte(tc.input)})
-		if got := r.mayGoAway(time.Now()); got != tc.want {
-			t.Errorf("%s: mayGoAway() = %t, want %t", name, got, tc.want)
-		}
-	}
 }
 
 func TestFrameBoundaryNeedsProof(t *testing.T) {

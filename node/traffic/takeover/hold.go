@@ -4,6 +4,7 @@ package takeover
 
 import (
 	"bytes"
+	"io"
 	"os"
 	"time"
 
@@ -41,6 +42,8 @@ type Hold struct {
 
 	// drained is set once the server has got a request of the node's in place of the held one.
 	drained *drainedSocket
+	// twin is set before that.
+	twin *twinSocket
 }
 
 // holdLocked takes a held segment. It returns the event of a head that is now complete. f is nil
@@ -89,6 +92,26 @@ func (w *Watcher) startHoldLocked(f *follower, s *segment) *Hold {
 	return h
 }
 
+// MarkLast returns the input of the moved connection, in which the held request has "Connection: close".
+func (h *Hold) MarkLast(moved io.Reader) io.Reader {
+	head := h.head.Replace("connection", "Connection: close\r\n")
+	return io.MultiReader(bytes.NewReader(head), &skipReader{moved, int64(len(h.head.Raw))})
+}
+
+// A skipReader omits the first bytes of its input.
+type skipReader struct {
+	in   io.Reader
+	skip int64
+}
+
+func (r *skipReader) Read(p []byte) (int, error) {
+	n, err := io.CopyN(io.Discard, r.in, r.skip)
+	if r.skip -= n; err != nil {
+		return 0, err
+	}
+	return r.in.Read(p)
+}
+
 // makePermanent leaves it to Close alone to end the hold. Neither the death of this process nor another
 // Watcher does so.
 func (h *Hold) makePermanent(s Socket) error {
@@ -109,6 +132,7 @@ func (h *Hold) Close() {
 	if h.drained != nil {
 		h.drained.reset()
 	}
+	h.closeTwin()
 	h.w.mu.Lock()
 	defer h.w.mu.Unlock()
 	h.releaseLocked()

@@ -31,6 +31,8 @@ const (
 // smallOutput is the number of bytes that fit in the send buffer of any new socket.
 const smallOutput = 2 << 10
 
+var errPrivilegedPort = errors.New("the node lacks the capability NET_BIND_SERVICE, which this port requires")
+
 // A checkpoint is the state of a connection as its caller knows it.
 type checkpoint struct {
 	sendSeq, recvSeq uint32
@@ -40,35 +42,45 @@ type checkpoint struct {
 	options []unix.TCPRepairOpt
 }
 
+// A twinSocket is in repair mode, and waits to take the place of a server's socket.
+type twinSocket struct {
+	Socket
+	file   *os.File
+	remote unix.Sockaddr
+}
+
 // Move recreates a drained connection in this process. The server's last responses have been
 // written to the result, and its input begins with the held request. The caller notices nothing.
 //
 // For a moment the connection has no socket. ln is the listener of package sockutil that gets its
 // segments then, and would answer them with a reset. It serves one Move at a time.
-func (h *Hold) Move(ln net.Listener) (net.Conn, error) {
-	d := h.drained
+func (h *Hold) Move(ln net.Listener) (_ net.Conn, err error) {
+	defer markReset(&err)
+	d, twin := h.drained, h.twin
 	c, err := h.save()
 	if err != nil {
 		return nil, fmt.Errorf("save connection: %w", err)
 	}
-	twin, remote, err := d.newTwin()
-	if err != nil {
-		return nil, fmt.Errorf("create socket: %w", err)
-	}
-	file := os.NewFile(uintptr(twin), "moved connection")
-	defer file.Close()
 	// The caller may have filled the window that it was offered.
 	twin.growBuffer(unix.SO_RCVBUF, unix.SO_RCVBUFFORCE, min(int(c.window.rcvWnd), maxHeldBytes))
 	if len(d.owed) > smallOutput {
 		twin.growBuffer(unix.SO_SNDBUF, unix.SO_SNDBUFFORCE, len(d.owed))
 	}
-	if err := h.replace(twin, c, remote, ln); err != nil {
+	if err := h.replace(c, ln); err != nil {
 		return nil, fmt.Errorf("restore connection: %w", err)
 	}
-	if _, err := file.Write(d.owed); err != nil {
+	if _, err := twin.file.Write(d.owed); err != nil {
 		return nil, err
 	}
-	return net.FileConn(file)
+	defer h.closeTwin()
+	return net.FileConn(twin.file)
+}
+
+func (h *Hold) closeTwin() {
+	if h.twin != nil {
+		_ = h.twin.file.Close()
+		h.twin = nil
+	}
 }
 
 // growBuffer makes room for size bytes in a buffer, of which the kernel keeps half for itself.
@@ -78,24 +90,29 @@ func (s Socket) growBuffer(get, force, size int) {
 	}
 }
 
-// newTwin returns a socket in repair mode that has the namespace and the local address of s.
-func (s Socket) newTwin() (_ Socket, remote unix.Sockaddr, _ error) {
+// prepareTwin creates the socket that will replace s. It takes the steps of a move that need a
+// capability or a resource, so that their failure leaves the connection with the server.
+func (h *Hold) prepareTwin(s Socket) error {
 	local, localErr := unmapped(unix.Getsockname(int(s)))
 	remote, remoteErr := unmapped(unix.Getpeername(int(s)))
-	if err := cmp.Or(localErr, remoteErr); err != nil {
-		return 0, nil, err
+	if cmp.Or(localErr, remoteErr) != nil {
+		return os.ErrClosed // the caller has reset it
 	}
 	twin, err := s.newSibling(familyOf(local), unix.SOCK_STREAM, unix.IPPROTO_TCP)
 	if err != nil {
-		return 0, nil, err
+		return fmt.Errorf("create socket: %w", err)
 	}
+	h.twin = &twinSocket{Socket: twin, file: os.NewFile(uintptr(twin), "moved connection"), remote: remote}
 	netns.LimitSocket(int(twin))
-	// Repair mode allows binding an address that the server is using.
-	if err := cmp.Or(twin.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON), unix.Bind(int(twin), local)); err != nil {
-		twin.Close()
-		return 0, nil, err
+	if err := cmp.Or(twin.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON), twin.attach(h.w.kernel.Moving)); err != nil {
+		return fmt.Errorf("prepare socket: %w", err)
 	}
-	return twin, remote, nil
+	// Repair mode allows binding an address that the server is using.
+	err = unix.Bind(int(twin), local)
+	if errors.Is(err, unix.EACCES) {
+		return errPrivilegedPort
+	}
+	return os.NewSyscallError("bind", err)
 }
 
 // newSibling creates a socket in the namespace of s.
@@ -131,9 +148,9 @@ func unmapped(sa unix.Sockaddr, err error) (unix.Sockaddr, error) {
 	return sa, err
 }
 
-// replace ends the server's socket, and connects twin in its place. In repair mode, neither sends a segment.
-func (h *Hold) replace(twin Socket, c checkpoint, remote unix.Sockaddr, ln net.Listener) error {
-	w, d := h.w, h.drained
+// replace ends the server's socket, and connects the twin in its place. In repair mode, neither sends a segment.
+func (h *Hold) replace(c checkpoint, ln net.Listener) error {
+	w, d, twin := h.w, h.drained, h.twin.Socket
 	// A segment that arrives from now on must not be answered with a reset, or accepted by a socket
 	// that is incomplete. The filter Moving copies and drops them. It knows them by their
 	// acknowledgment: nothing is in flight, so that is sendSeq.
@@ -142,7 +159,7 @@ func (h *Hold) replace(twin Socket, c checkpoint, remote unix.Sockaddr, ln net.L
 	defer func() { _ = sockutil.Ignore(ln, c.sendSeq) }() // restores the listener's own filter
 	// The kernel takes sequence numbers only before the connect, and the rest only after it.
 	if err := cmp.Or(
-		twin.attach(w.kernel.Moving), w.attachToListener(ln),
+		w.attachToListener(ln),
 		twin.set(unix.TCP_REPAIR_QUEUE, sendQueue), twin.set(unix.TCP_QUEUE_SEQ, int(c.sendSeq)),
 		twin.set(unix.TCP_REPAIR_QUEUE, recvQueue), twin.set(unix.TCP_QUEUE_SEQ, int(c.recvSeq)),
 	); err != nil {
@@ -151,7 +168,7 @@ func (h *Hold) replace(twin Socket, c checkpoint, remote unix.Sockaddr, ln net.L
 	// Two sockets cannot have the same addresses, so the old one goes first.
 	h.drained = nil
 	d.dissolve()
-	if err := unix.Connect(int(twin), remote); err != nil {
+	if err := unix.Connect(int(twin), h.twin.remote); err != nil {
 		// Another process has kept the old socket, and with it the answer to the last request.
 		return errors.Join(err, d.server.Reset())
 	}

@@ -34,7 +34,7 @@ const (
 	minAttemptDelay, maxAttemptDelay = time.Millisecond, 250 * time.Millisecond
 )
 
-// A Reconnector asks the gRPC callers among some connections of a port to reconnect. It reads only
+// A Reconnector asks the HTTP/2 callers among some connections of a port to reconnect. It reads only
 // copies, and sends nothing on other connections. It is safe for concurrent use.
 type Reconnector struct {
 	port uint16
@@ -77,9 +77,10 @@ func NewReconnector(port uint16, onAsked func()) *Reconnector {
 func (r *Reconnector) Add(caller netip.AddrPort, dup func() (int, error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.candidates[caller] == nil {
-		r.candidates[caller] = &candidate{owner: r, dup: dup}
+	if r.candidates[caller] != nil {
+		return
 	}
+	r.candidates[caller] = &candidate{owner: r, dup: dup}
 	select {
 	case r.added <- struct{}{}:
 	default:
@@ -174,7 +175,7 @@ func (c *candidate) End(sniff.Direction, bool, time.Time) { c.hopeless = true }
 func (c *candidate) Close()                               { c.frameReader = frameReader{hopeless: c.hopeless} }
 
 func (c *candidate) tryGoAway() {
-	if now := time.Now(); !c.isAtBoundary() || !c.mayGoAway(now) || now.Before(c.retryAt) {
+	if now := time.Now(); !c.isAtBoundary() || !c.isSettled(now) || now.Before(c.retryAt) {
 		return
 	}
 	switch err := c.owner.writeGoAway(c.dup, c.next); {

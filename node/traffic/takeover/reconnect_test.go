@@ -66,7 +66,7 @@ func TestGoAwayLandsBetweenFrames(t *testing.T) {
 		callers.Go(func() {
 			in := http2.NewFramer(nil, caller)
 			for id := uint32(1); ; {
-				_, _ = io.WriteString(caller, makeCall(id, emptyMessage))
+				_, _ = io.WriteString(caller, makeFrame(frameHeaders, flagEndHeaders, id, "\x83\x86\x84")+makeFrame(frameData, 1, id, "{}"))
 				for id += 2; ; {
 					frame, err := in.ReadFrame()
 					data, isData := frame.(*http2.DataFrame)

@@ -6,9 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/sockutil"
 	"trivet/test/kit/wait"
@@ -40,6 +43,31 @@ func TestFirstRequestWithKeyIsMoved(t *testing.T) {
 	if n := f.count(&f.ran, "/new"); n > 0 {
 		t.Errorf("the application got %d requests with the key", n)
 	}
+}
+
+func TestMoveFailsBeforeServerCloses(t *testing.T) {
+	f := newFixture(t)
+	f.mu.Lock()
+	f.keeps = true
+	f.mu.Unlock()
+	c := f.connectUsed(hosts[0]).watch()
+	c.send(get("/new", key))
+	hold, drained := f.awaitHold(0), make(chan error)
+	go func() {
+		runtime.LockOSThread() // the thread has its own capabilities, and ends with the goroutine
+		header, sets := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
+		err := unix.Capget(&header, &sets[0])
+		sets[0].Effective &^= 1 << unix.CAP_NET_BIND_SERVICE
+		if err = errors.Join(err, unix.Capset(&header, &sets[0])); err == nil {
+			err = hold.Drain(f.Context(), f.serverOf(c.server))
+		}
+		drained <- err
+	}()
+	if err := <-drained; !errors.Is(err, errPrivilegedPort) || errors.Is(err, ErrReset) {
+		t.Errorf("Drain() = %v, want %v", err, errPrivilegedPort)
+	}
+	hold.Close()
+	c.expect("application /new ")
 }
 
 func TestMoveKeepsHalfClose(t *testing.T) {

@@ -29,6 +29,8 @@ type conn struct {
 	// obstacle is the one that was last reported.
 	obstacle   httpwatch.Obstacle
 	isTroubled bool
+	// isHeard is set once a joined connection has carried data.
+	isHeard bool
 	// charged is the number of bytes that the connection counts as in the Reader's budget.
 	charged int
 	// cut is set when an exchange has been given up, and lostTrack when the mirror has.
@@ -63,6 +65,10 @@ func (c *conn) listReaders() []*Tap {
 // Data implements [sniff.Stream].
 func (c *conn) Data(s sniff.Segment) {
 	c.reader.now = s.Time
+	if c.Joined && !c.isHeard {
+		c.isHeard = true
+		c.reader.noteHeard(c.Caller.Addr())
+	}
 	data := httpwatch.Copy{Data: s.Data, Unacked: s.Unacked, Time: s.Time}
 	if s.Direction == sniff.Input {
 		// The mirror comes first, so that a copy that fails here does not repeat this request.

@@ -22,6 +22,8 @@ const (
 	maxBytes, maxLargeBytes, largePart = 96 << 20, maxBytes / 4 * 3, 64 << 10
 	// maxLookups bounds each kind of question to the kernel per [sniff.AdvanceInterval].
 	maxLookups = 32
+	// maxHeard bounds the addresses that [Reader.HasHeard] knows.
+	maxHeard = 4096
 )
 
 // A Source has the copies of a port's connections.
@@ -63,10 +65,19 @@ type Status struct {
 	Unpaired int
 }
 
+// An UnreadConn is a connection that a [Status] counts as HTTP2 or, if IsHTTP2 is not set, as Unpaired.
+type UnreadConn struct {
+	Caller, Server netip.AddrPort
+	IsHTTP2        bool
+}
+
 // A Reader serves the taps of one port.
 type Reader struct {
-	cfg     Config
-	status  atomic.Pointer[Status]
+	cfg    Config
+	status atomic.Pointer[Status]
+	unread atomic.Pointer[[]UnreadConn]
+	// heard has a key for each netip.Addr with an older connection that has carried data.
+	heard   sync.Map
 	workers sync.WaitGroup
 	bytes   budget
 
@@ -82,17 +93,38 @@ type Reader struct {
 	// the time until which packets may have been lost.
 	now, checked, dropped time.Time
 	sawHTTP               bool
+	heardCount            int
 }
 
 // NewReader returns a Reader that has yet to run.
 func NewReader(cfg Config) *Reader {
 	r := &Reader{cfg: cfg, troubled: map[*conn]struct{}{}}
 	r.status.Store(new(Status))
+	r.unread.Store(new([]UnreadConn))
 	return r
 }
 
 // Status returns the latest status. It may be called at any time.
 func (r *Reader) Status() Status { return *r.status.Load() }
+
+// ListUnread returns the connections that the Reader could follow if they were new. It may be called
+// at any time, and the result must not be modified.
+func (r *Reader) ListUnread() []UnreadConn { return *r.unread.Load() }
+
+// HasHeard reports whether an older connection from an address has carried data. It may be called at any time.
+func (r *Reader) HasHeard(caller netip.Addr) bool {
+	_, heard := r.heard.Load(caller)
+	return heard
+}
+
+func (r *Reader) noteHeard(caller netip.Addr) {
+	if r.heardCount == maxHeard {
+		return
+	}
+	if _, isKnown := r.heard.LoadOrStore(caller, nil); !isKnown {
+		r.heardCount++
+	}
+}
 
 // Run reads the Source until ctx is done or it fails, and then gives up the copies that are on their
 // way. It may be called once.
@@ -136,6 +168,7 @@ func (h handler) Advance(p sniff.Progress) {
 // checkTroubled looks for evidence about the pairings, and publishes the status.
 func (r *Reader) checkTroubled() {
 	var status Status
+	var unread []UnreadConn
 	lookups := maxLookups
 	for c := range r.troubled {
 		c.mirror.Advance(r.now)
@@ -147,13 +180,17 @@ func (r *Reader) checkTroubled() {
 		switch {
 		case c.obstacle == httpwatch.MidHTTP2:
 			status.HTTP2++
+			unread = append(unread, UnreadConn{Caller: c.Caller, Server: c.Server, IsHTTP2: true})
 		case c.obstacle == httpwatch.MidUnknown:
 			status.Unknown++
 		case c.unpaired:
 			status.Unpaired++
+			unread = append(unread, UnreadConn{Caller: c.Caller, Server: c.Server})
 		}
 	}
-	if status != r.Status() {
+	slices.SortFunc(unread, func(a, b UnreadConn) int { return a.Caller.Compare(b.Caller) })
+	if status != r.Status() || !slices.Equal(unread, r.ListUnread()) {
+		r.unread.Store(&unread)
 		r.status.Store(&status)
 		r.cfg.OnStatus()
 	}

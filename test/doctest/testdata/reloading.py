@@ -19,6 +19,8 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
+        if (self.command, self.path) == ("GET", "/clicked"):
+            print("read /clicked", flush=True)
         module = {}
         with open(__file__) as source:
             exec(source.read(), module)

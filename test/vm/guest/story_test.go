@@ -144,7 +144,7 @@ func TestStory(t *testing.T) {
 func (s *story) testIntercept(t *testing.T, port string, newCaller func(*testing.T) caller, forBob string, flags ...string) {
 	open := newCaller(t)
 	wait.For(t, wait.Timeout, "the pod answers", func() error { return open.check("ann", s.fromApp) })
-	defer s.intercept(t, port, flags...).Interrupt(t)
+	defer s.intercept(t, port, append(flags, "--reconnect")...).Interrupt(t)
 	wait.For(t, wait.Timeout, "the open connection is taken over", func() error { return open.check("ann", "laptop") })
 	for _, c := range []caller{open, newCaller(t)} {
 		for range 16 {

@@ -142,6 +142,7 @@ spec:
                 - SYS_PTRACE # open the namespaces of other users' processes
                 - DAC_OVERRIDE # access their files
                 - DAC_READ_SEARCH # open cgroups by handle
+                - NET_BIND_SERVICE # take over connections, and answer UDP traffic, on ports below 1024
                 - NET_RAW # answer intercepted UDP traffic, and run socket programs
                 {{- if .cluster.mayLockMemory }}
                 - SYS_RESOURCE # lift the limit on locked memory, against which Linux 5.10 counts eBPF maps

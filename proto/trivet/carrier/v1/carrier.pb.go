@@ -206,6 +206,67 @@ func (Caught_Ending) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9, 0}
 }
 
+// Older says what is known of such connections.
+type Warning_Older int32
+
+const (
+	// The warning is about something else.
+	Warning_OLDER_UNSPECIFIED Warning_Older = 0
+	// Their requests are missed, and the intercept does not ask them to reconnect.
+	Warning_OLDER_MISSED Warning_Older = 1
+	// They have been idle, so their protocol is not known. The intercept does not ask them.
+	Warning_OLDER_IDLE Warning_Older = 2
+	// Their requests are missed until they have reconnected, which the intercept asks for.
+	Warning_OLDER_ASKED Warning_Older = 3
+	// Their requests are missed, and the node cannot ask them to reconnect.
+	Warning_OLDER_STAYING Warning_Older = 4
+)
+
+// Enum value maps for Warning_Older.
+var (
+	Warning_Older_name = map[int32]string{
+		0: "OLDER_UNSPECIFIED",
+		1: "OLDER_MISSED",
+		2: "OLDER_IDLE",
+		3: "OLDER_ASKED",
+		4: "OLDER_STAYING",
+	}
+	Warning_Older_value = map[string]int32{
+		"OLDER_UNSPECIFIED": 0,
+		"OLDER_MISSED":      1,
+		"OLDER_IDLE":        2,
+		"OLDER_ASKED":       3,
+		"OLDER_STAYING":     4,
+	}
+)
+
+func (x Warning_Older) Enum() *Warning_Older {
+	p := new(Warning_Older)
+	*p = x
+	return p
+}
+
+func (x Warning_Older) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Warning_Older) Descriptor() protoreflect.EnumDescriptor {
+	return file_trivet_carrier_v1_carrier_proto_enumTypes[3].Descriptor()
+}
+
+func (Warning_Older) Type() protoreflect.EnumType {
+	return &file_trivet_carrier_v1_carrier_proto_enumTypes[3]
+}
+
+func (x Warning_Older) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Warning_Older.Descriptor instead.
+func (Warning_Older) EnumDescriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11, 0}
+}
+
 // GetRelayTicketsRequest selects a service. A node always gets tickets to accept
 // connections for itself, so it sets only service.
 type GetRelayTicketsRequest struct {
@@ -1149,7 +1210,9 @@ type Warning struct {
 	// The limitation, in one line.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	// A remedy in one line, if there is one.
-	Hint          string `protobuf:"bytes,3,opt,name=hint,proto3" json:"hint,omitempty"`
+	Hint string `protobuf:"bytes,3,opt,name=hint,proto3" json:"hint,omitempty"`
+	// Set if the message names connections that are older than the intercept.
+	Older         Warning_Older `protobuf:"varint,4,opt,name=older,proto3,enum=trivet.carrier.v1.Warning_Older" json:"older,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1203,6 +1266,13 @@ func (x *Warning) GetHint() string {
 		return x.Hint
 	}
 	return ""
+}
+
+func (x *Warning) GetOlder() Warning_Older {
+	if x != nil {
+		return x.Older
+	}
+	return Warning_OLDER_UNSPECIFIED
 }
 
 // Missed reports intercepted traffic that did not reach the client.
@@ -4062,11 +4132,19 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
 	"CaughtPart\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
-	"\x04kept\x18\x02 \x01(\x03R\x04kept\"U\n" +
+	"\x04kept\x18\x02 \x01(\x03R\x04kept\"\xf3\x01\n" +
 	"\aWarning\x12\x1c\n" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
-	"\x04hint\x18\x03 \x01(\tR\x04hint\"n\n" +
+	"\x04hint\x18\x03 \x01(\tR\x04hint\x126\n" +
+	"\x05older\x18\x04 \x01(\x0e2 .trivet.carrier.v1.Warning.OlderR\x05older\"d\n" +
+	"\x05Older\x12\x15\n" +
+	"\x11OLDER_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fOLDER_MISSED\x10\x01\x12\x0e\n" +
+	"\n" +
+	"OLDER_IDLE\x10\x02\x12\x0f\n" +
+	"\vOLDER_ASKED\x10\x03\x12\x11\n" +
+	"\rOLDER_STAYING\x10\x04\"n\n" +
 	"\x06Missed\x12\x1c\n" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x16\n" +
@@ -4305,135 +4383,137 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 	return file_trivet_carrier_v1_carrier_proto_rawDescData
 }
 
-var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(VolumeOperation)(0),            // 1: trivet.carrier.v1.VolumeOperation
 	(Caught_Ending)(0),              // 2: trivet.carrier.v1.Caught.Ending
-	(*GetRelayTicketsRequest)(nil),  // 3: trivet.carrier.v1.GetRelayTicketsRequest
-	(*GetRelayTicketsResponse)(nil), // 4: trivet.carrier.v1.GetRelayTicketsResponse
-	(*OfferServiceRequest)(nil),     // 5: trivet.carrier.v1.OfferServiceRequest
-	(*OfferServiceResponse)(nil),    // 6: trivet.carrier.v1.OfferServiceResponse
-	(*Relay)(nil),                   // 7: trivet.carrier.v1.Relay
-	(*Peer)(nil),                    // 8: trivet.carrier.v1.Peer
-	(*Hello)(nil),                   // 9: trivet.carrier.v1.Hello
-	(*Welcome)(nil),                 // 10: trivet.carrier.v1.Welcome
-	(*Open)(nil),                    // 11: trivet.carrier.v1.Open
-	(*Caught)(nil),                  // 12: trivet.carrier.v1.Caught
-	(*CaughtPart)(nil),              // 13: trivet.carrier.v1.CaughtPart
-	(*Warning)(nil),                 // 14: trivet.carrier.v1.Warning
-	(*Missed)(nil),                  // 15: trivet.carrier.v1.Missed
-	(*Inbound)(nil),                 // 16: trivet.carrier.v1.Inbound
-	(*Error)(nil),                   // 17: trivet.carrier.v1.Error
-	(*Grpc)(nil),                    // 18: trivet.carrier.v1.Grpc
-	(*PodPort)(nil),                 // 19: trivet.carrier.v1.PodPort
-	(*PodStream)(nil),               // 20: trivet.carrier.v1.PodStream
-	(*PodDial)(nil),                 // 21: trivet.carrier.v1.PodDial
-	(*PodRoundTrips)(nil),           // 22: trivet.carrier.v1.PodRoundTrips
-	(*PodLookup)(nil),               // 23: trivet.carrier.v1.PodLookup
-	(*PodContainer)(nil),            // 24: trivet.carrier.v1.PodContainer
-	(*PodSnapshot)(nil),             // 25: trivet.carrier.v1.PodSnapshot
-	(*VolumeFile)(nil),              // 26: trivet.carrier.v1.VolumeFile
-	(*VolumeRequest)(nil),           // 27: trivet.carrier.v1.VolumeRequest
-	(*VolumeResponse)(nil),          // 28: trivet.carrier.v1.VolumeResponse
-	(*ContainerInfo)(nil),           // 29: trivet.carrier.v1.ContainerInfo
-	(*SidecarPort)(nil),             // 30: trivet.carrier.v1.SidecarPort
-	(*Workload)(nil),                // 31: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 32: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 33: trivet.carrier.v1.WatchPodGrantsResponse
-	(*WatchHostsRequest)(nil),       // 34: trivet.carrier.v1.WatchHostsRequest
-	(*WatchHostsResponse)(nil),      // 35: trivet.carrier.v1.WatchHostsResponse
-	(*Host)(nil),                    // 36: trivet.carrier.v1.Host
-	(*DeclaredContainer)(nil),       // 37: trivet.carrier.v1.DeclaredContainer
-	(*DeclaredEnvironment)(nil),     // 38: trivet.carrier.v1.DeclaredEnvironment
-	(*DeclaredVolume)(nil),          // 39: trivet.carrier.v1.DeclaredVolume
-	(*DeclaredVariable)(nil),        // 40: trivet.carrier.v1.DeclaredVariable
-	(*Problem)(nil),                 // 41: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 42: trivet.carrier.v1.GrantedPod
-	(*HoldAccessRequest)(nil),       // 43: trivet.carrier.v1.HoldAccessRequest
-	(*Access)(nil),                  // 44: trivet.carrier.v1.Access
-	(*View)(nil),                    // 45: trivet.carrier.v1.View
-	(*ViewRule)(nil),                // 46: trivet.carrier.v1.ViewRule
-	(*HoldAccessResponse)(nil),      // 47: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 48: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 49: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 50: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 51: trivet.carrier.v1.PodRoundTrips.ByPortEntry
-	nil,                             // 52: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 53: trivet.carrier.v1.DeclaredEnvironment.ServiceVariablesEntry
-	nil,                             // 54: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 55: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 56: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	nil,                             // 57: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
-	(*v1.VolumeMount)(nil),          // 58: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 59: trivet.node.v1.PodSpec
+	(Warning_Older)(0),              // 3: trivet.carrier.v1.Warning.Older
+	(*GetRelayTicketsRequest)(nil),  // 4: trivet.carrier.v1.GetRelayTicketsRequest
+	(*GetRelayTicketsResponse)(nil), // 5: trivet.carrier.v1.GetRelayTicketsResponse
+	(*OfferServiceRequest)(nil),     // 6: trivet.carrier.v1.OfferServiceRequest
+	(*OfferServiceResponse)(nil),    // 7: trivet.carrier.v1.OfferServiceResponse
+	(*Relay)(nil),                   // 8: trivet.carrier.v1.Relay
+	(*Peer)(nil),                    // 9: trivet.carrier.v1.Peer
+	(*Hello)(nil),                   // 10: trivet.carrier.v1.Hello
+	(*Welcome)(nil),                 // 11: trivet.carrier.v1.Welcome
+	(*Open)(nil),                    // 12: trivet.carrier.v1.Open
+	(*Caught)(nil),                  // 13: trivet.carrier.v1.Caught
+	(*CaughtPart)(nil),              // 14: trivet.carrier.v1.CaughtPart
+	(*Warning)(nil),                 // 15: trivet.carrier.v1.Warning
+	(*Missed)(nil),                  // 16: trivet.carrier.v1.Missed
+	(*Inbound)(nil),                 // 17: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 18: trivet.carrier.v1.Error
+	(*Grpc)(nil),                    // 19: trivet.carrier.v1.Grpc
+	(*PodPort)(nil),                 // 20: trivet.carrier.v1.PodPort
+	(*PodStream)(nil),               // 21: trivet.carrier.v1.PodStream
+	(*PodDial)(nil),                 // 22: trivet.carrier.v1.PodDial
+	(*PodRoundTrips)(nil),           // 23: trivet.carrier.v1.PodRoundTrips
+	(*PodLookup)(nil),               // 24: trivet.carrier.v1.PodLookup
+	(*PodContainer)(nil),            // 25: trivet.carrier.v1.PodContainer
+	(*PodSnapshot)(nil),             // 26: trivet.carrier.v1.PodSnapshot
+	(*VolumeFile)(nil),              // 27: trivet.carrier.v1.VolumeFile
+	(*VolumeRequest)(nil),           // 28: trivet.carrier.v1.VolumeRequest
+	(*VolumeResponse)(nil),          // 29: trivet.carrier.v1.VolumeResponse
+	(*ContainerInfo)(nil),           // 30: trivet.carrier.v1.ContainerInfo
+	(*SidecarPort)(nil),             // 31: trivet.carrier.v1.SidecarPort
+	(*Workload)(nil),                // 32: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 33: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 34: trivet.carrier.v1.WatchPodGrantsResponse
+	(*WatchHostsRequest)(nil),       // 35: trivet.carrier.v1.WatchHostsRequest
+	(*WatchHostsResponse)(nil),      // 36: trivet.carrier.v1.WatchHostsResponse
+	(*Host)(nil),                    // 37: trivet.carrier.v1.Host
+	(*DeclaredContainer)(nil),       // 38: trivet.carrier.v1.DeclaredContainer
+	(*DeclaredEnvironment)(nil),     // 39: trivet.carrier.v1.DeclaredEnvironment
+	(*DeclaredVolume)(nil),          // 40: trivet.carrier.v1.DeclaredVolume
+	(*DeclaredVariable)(nil),        // 41: trivet.carrier.v1.DeclaredVariable
+	(*Problem)(nil),                 // 42: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 43: trivet.carrier.v1.GrantedPod
+	(*HoldAccessRequest)(nil),       // 44: trivet.carrier.v1.HoldAccessRequest
+	(*Access)(nil),                  // 45: trivet.carrier.v1.Access
+	(*View)(nil),                    // 46: trivet.carrier.v1.View
+	(*ViewRule)(nil),                // 47: trivet.carrier.v1.ViewRule
+	(*HoldAccessResponse)(nil),      // 48: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 49: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 50: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 51: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 52: trivet.carrier.v1.PodRoundTrips.ByPortEntry
+	nil,                             // 53: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 54: trivet.carrier.v1.DeclaredEnvironment.ServiceVariablesEntry
+	nil,                             // 55: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 56: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 57: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	nil,                             // 58: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
+	(*v1.VolumeMount)(nil),          // 59: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 60: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	31, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	7,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
-	8,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
+	32, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	8,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
+	9,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
 	0,  // 4: trivet.carrier.v1.OfferServiceRequest.service:type_name -> trivet.carrier.v1.Service
-	17, // 5: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	16, // 6: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	15, // 7: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
-	19, // 8: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
-	18, // 9: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
-	14, // 10: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
-	20, // 11: trivet.carrier.v1.Open.pod:type_name -> trivet.carrier.v1.PodStream
-	12, // 12: trivet.carrier.v1.Open.caught:type_name -> trivet.carrier.v1.Caught
+	18, // 5: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	17, // 6: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	16, // 7: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	20, // 8: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
+	19, // 9: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
+	15, // 10: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
+	21, // 11: trivet.carrier.v1.Open.pod:type_name -> trivet.carrier.v1.PodStream
+	13, // 12: trivet.carrier.v1.Open.caught:type_name -> trivet.carrier.v1.Caught
 	2,  // 13: trivet.carrier.v1.Caught.ending:type_name -> trivet.carrier.v1.Caught.Ending
-	13, // 14: trivet.carrier.v1.Caught.parts:type_name -> trivet.carrier.v1.CaughtPart
-	21, // 15: trivet.carrier.v1.PodStream.dial:type_name -> trivet.carrier.v1.PodDial
-	23, // 16: trivet.carrier.v1.PodStream.lookup:type_name -> trivet.carrier.v1.PodLookup
-	24, // 17: trivet.carrier.v1.PodStream.environment:type_name -> trivet.carrier.v1.PodContainer
-	24, // 18: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
-	24, // 19: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
-	25, // 20: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
-	24, // 21: trivet.carrier.v1.PodStream.sidecar_ports:type_name -> trivet.carrier.v1.PodContainer
-	22, // 22: trivet.carrier.v1.PodStream.round_trips:type_name -> trivet.carrier.v1.PodRoundTrips
-	24, // 23: trivet.carrier.v1.PodStream.read_volumes:type_name -> trivet.carrier.v1.PodContainer
-	51, // 24: trivet.carrier.v1.PodRoundTrips.by_port:type_name -> trivet.carrier.v1.PodRoundTrips.ByPortEntry
-	24, // 25: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	1,  // 26: trivet.carrier.v1.VolumeRequest.operation:type_name -> trivet.carrier.v1.VolumeOperation
-	26, // 27: trivet.carrier.v1.VolumeResponse.files:type_name -> trivet.carrier.v1.VolumeFile
-	17, // 28: trivet.carrier.v1.VolumeResponse.error:type_name -> trivet.carrier.v1.Error
-	58, // 29: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
-	26, // 30: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
-	30, // 31: trivet.carrier.v1.ContainerInfo.sidecar_ports:type_name -> trivet.carrier.v1.SidecarPort
-	31, // 32: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	42, // 33: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	41, // 34: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	52, // 35: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	37, // 36: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
-	4,  // 37: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
-	38, // 38: trivet.carrier.v1.WatchPodGrantsResponse.declared_environment:type_name -> trivet.carrier.v1.DeclaredEnvironment
-	36, // 39: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
-	40, // 40: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
-	39, // 41: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
-	53, // 42: trivet.carrier.v1.DeclaredEnvironment.service_variables:type_name -> trivet.carrier.v1.DeclaredEnvironment.ServiceVariablesEntry
-	40, // 43: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
-	54, // 44: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	55, // 45: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	31, // 46: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	46, // 47: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
-	56, // 48: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	57, // 49: trivet.carrier.v1.HoldAccessResponse.provisional:type_name -> trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
-	41, // 50: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	45, // 51: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
-	20, // 52: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	31, // 53: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	59, // 54: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	41, // 55: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	44, // 56: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	48, // 57: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	48, // 58: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	59, // [59:59] is the sub-list for method output_type
-	59, // [59:59] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	14, // 14: trivet.carrier.v1.Caught.parts:type_name -> trivet.carrier.v1.CaughtPart
+	3,  // 15: trivet.carrier.v1.Warning.older:type_name -> trivet.carrier.v1.Warning.Older
+	22, // 16: trivet.carrier.v1.PodStream.dial:type_name -> trivet.carrier.v1.PodDial
+	24, // 17: trivet.carrier.v1.PodStream.lookup:type_name -> trivet.carrier.v1.PodLookup
+	25, // 18: trivet.carrier.v1.PodStream.environment:type_name -> trivet.carrier.v1.PodContainer
+	25, // 19: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
+	25, // 20: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
+	26, // 21: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
+	25, // 22: trivet.carrier.v1.PodStream.sidecar_ports:type_name -> trivet.carrier.v1.PodContainer
+	23, // 23: trivet.carrier.v1.PodStream.round_trips:type_name -> trivet.carrier.v1.PodRoundTrips
+	25, // 24: trivet.carrier.v1.PodStream.read_volumes:type_name -> trivet.carrier.v1.PodContainer
+	52, // 25: trivet.carrier.v1.PodRoundTrips.by_port:type_name -> trivet.carrier.v1.PodRoundTrips.ByPortEntry
+	25, // 26: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
+	1,  // 27: trivet.carrier.v1.VolumeRequest.operation:type_name -> trivet.carrier.v1.VolumeOperation
+	27, // 28: trivet.carrier.v1.VolumeResponse.files:type_name -> trivet.carrier.v1.VolumeFile
+	18, // 29: trivet.carrier.v1.VolumeResponse.error:type_name -> trivet.carrier.v1.Error
+	59, // 30: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	27, // 31: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
+	31, // 32: trivet.carrier.v1.ContainerInfo.sidecar_ports:type_name -> trivet.carrier.v1.SidecarPort
+	32, // 33: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	43, // 34: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	42, // 35: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	53, // 36: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	38, // 37: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
+	5,  // 38: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
+	39, // 39: trivet.carrier.v1.WatchPodGrantsResponse.declared_environment:type_name -> trivet.carrier.v1.DeclaredEnvironment
+	37, // 40: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
+	41, // 41: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
+	40, // 42: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
+	54, // 43: trivet.carrier.v1.DeclaredEnvironment.service_variables:type_name -> trivet.carrier.v1.DeclaredEnvironment.ServiceVariablesEntry
+	41, // 44: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
+	55, // 45: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	56, // 46: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	32, // 47: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
+	47, // 48: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
+	57, // 49: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	58, // 50: trivet.carrier.v1.HoldAccessResponse.provisional:type_name -> trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry
+	42, // 51: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	46, // 52: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	21, // 53: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	32, // 54: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	60, // 55: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	42, // 56: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	45, // 57: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	49, // 58: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	49, // 59: trivet.carrier.v1.HoldAccessResponse.ProvisionalEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	60, // [60:60] is the sub-list for method output_type
+	60, // [60:60] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -4472,7 +4552,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -385,8 +385,10 @@ type InterceptSpec struct {
 	Catch *v1.Catch `protobuf:"bytes,36,opt,name=catch,proto3" json:"catch,omitempty"`
 	// Only the pods that the Service service_name selects are intercepted.
 	OnlyServicePods bool `protobuf:"varint,37,opt,name=only_service_pods,json=onlyServicePods,proto3" json:"only_service_pods,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Ask the callers of older connections that cannot be read to reconnect. Since version 3.
+	Reconnect     bool `protobuf:"varint,38,opt,name=reconnect,proto3" json:"reconnect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InterceptSpec) Reset() {
@@ -625,6 +627,13 @@ func (x *InterceptSpec) GetCatch() *v1.Catch {
 func (x *InterceptSpec) GetOnlyServicePods() bool {
 	if x != nil {
 		return x.OnlyServicePods
+	}
+	return false
+}
+
+func (x *InterceptSpec) GetReconnect() bool {
+	if x != nil {
+		return x.Reconnect
 	}
 	return false
 }
@@ -1184,7 +1193,7 @@ const file_trivet_command_v1_sessions_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1ai\n" +
 	"\x0fContainersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12@\n" +
-	"\x05value\x18\x02 \x01(\v2*.trivet.command.v1.AgentInfo.ContainerInfoR\x05value:\x028\x01\"\xa4\t\n" +
+	"\x05value\x18\x02 \x01(\v2*.trivet.command.v1.AgentInfo.ContainerInfoR\x05value:\x028\x01\"\xc2\t\n" +
 	"\rInterceptSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x1a\n" +
@@ -1220,7 +1229,8 @@ const file_trivet_command_v1_sessions_proto_rawDesc = "" +
 	"\bpod_name\x18\" \x01(\tR\apodName\x12#\n" +
 	"\rwhole_service\x18# \x01(\bR\fwholeService\x12+\n" +
 	"\x05catch\x18$ \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x12*\n" +
-	"\x11only_service_pods\x18% \x01(\bR\x0fonlyServicePods\x1a@\n" +
+	"\x11only_service_pods\x18% \x01(\bR\x0fonlyServicePods\x12\x1c\n" +
+	"\treconnect\x18& \x01(\bR\treconnect\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x97\x03\n" +

@@ -986,8 +986,10 @@ type Intercept struct {
 	Catch *Catch `protobuf:"bytes,25,opt,name=catch,proto3" json:"catch,omitempty"`
 	// The revision that created the intercept. A later one can have the same ID.
 	CreateRevision uint64 `protobuf:"varint,26,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Whether to ask the callers of older connections that cannot be read to reconnect.
+	Reconnect     bool `protobuf:"varint,27,opt,name=reconnect,proto3" json:"reconnect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Intercept) Reset() {
@@ -1186,6 +1188,13 @@ func (x *Intercept) GetCreateRevision() uint64 {
 		return x.CreateRevision
 	}
 	return 0
+}
+
+func (x *Intercept) GetReconnect() bool {
+	if x != nil {
+		return x.Reconnect
+	}
+	return false
 }
 
 // Catch selects HTTP exchanges by their outcome. All conditions must hold, and at least
@@ -3316,7 +3325,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x05 \x03(\v2\x19.trivet.node.v1.InterceptR\n" +
 	"intercepts\x12\x19\n" +
-	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xc7\n" +
+	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xe5\n" +
 	"\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
@@ -3348,7 +3357,8 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x11default_container\x18\x17 \x01(\tR\x10defaultContainer\x12F\n" +
 	"\tbypassing\x18\x18 \x03(\v2(.trivet.node.v1.Intercept.BypassingEntryR\tbypassing\x12+\n" +
 	"\x05catch\x18\x19 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x12'\n" +
-	"\x0fcreate_revision\x18\x1a \x01(\x04R\x0ecreateRevision\x1aQ\n" +
+	"\x0fcreate_revision\x18\x1a \x01(\x04R\x0ecreateRevision\x12\x1c\n" +
+	"\treconnect\x18\x1b \x01(\bR\treconnect\x1aQ\n" +
 	"\tPodsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
 	"\x05value\x18\x02 \x01(\x0e2\x18.trivet.node.v1.PodStateR\x05value:\x028\x01\x1a@\n" +

@@ -456,7 +456,10 @@ type CreateInterceptRequest struct {
 	Container string `protobuf:"bytes,15,opt,name=container,proto3" json:"container,omitempty"`
 	// Makes a wiretap deliver finished exchanges with this outcome, as
 	// trivet.carrier.v1.Caught. It needs exactly one port, without a local number.
-	Catch         *v11.Catch `protobuf:"bytes,16,opt,name=catch,proto3" json:"catch,omitempty"`
+	Catch *v11.Catch `protobuf:"bytes,16,opt,name=catch,proto3" json:"catch,omitempty"`
+	// Whether to ask the callers of older connections that the intercept cannot read to
+	// reconnect. They may lose queued requests, so a wiretap then needs the right to steal.
+	Reconnect     bool `protobuf:"varint,17,opt,name=reconnect,proto3" json:"reconnect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -580,6 +583,13 @@ func (x *CreateInterceptRequest) GetCatch() *v11.Catch {
 		return x.Catch
 	}
 	return nil
+}
+
+func (x *CreateInterceptRequest) GetReconnect() bool {
+	if x != nil {
+		return x.Reconnect
+	}
+	return false
 }
 
 // PortMapping leads a port of the workload to a port of the local process.
@@ -1176,7 +1186,9 @@ type Pod struct {
 	// Whether the pod redirects all of the intercept's ports.
 	State v11.PodState `protobuf:"varint,3,opt,name=state,proto3,enum=trivet.node.v1.PodState" json:"state,omitempty"`
 	// Why it does not. In POD_STATE_PENDING, this is normal for a moment.
-	Problem       *v1.Problem `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem *v1.Problem `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Describes the connections that the intercept does not get, for each port that has any.
+	Bypassing     []string `protobuf:"bytes,5,rep,name=bypassing,proto3" json:"bypassing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1239,6 +1251,13 @@ func (x *Pod) GetProblem() *v1.Problem {
 	return nil
 }
 
+func (x *Pod) GetBypassing() []string {
+	if x != nil {
+		return x.Bypassing
+	}
+	return nil
+}
+
 var File_trivet_session_v1_session_proto protoreflect.FileDescriptor
 
 const file_trivet_session_v1_session_proto_rawDesc = "" +
@@ -1266,7 +1285,7 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x02 \x03(\v2\x1c.trivet.session.v1.InterceptR\n" +
 	"intercepts\x12D\n" +
-	"\atickets\x18\x03 \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\"\xdd\x03\n" +
+	"\atickets\x18\x03 \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\"\xfb\x03\n" +
 	"\x16CreateInterceptRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -1281,7 +1300,8 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\x05force\x18\f \x01(\bR\x05force\x12/\n" +
 	"\x05lease\x18\r \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12\x1c\n" +
 	"\tcontainer\x18\x0f \x01(\tR\tcontainer\x12+\n" +
-	"\x05catch\x18\x10 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\";\n" +
+	"\x05catch\x18\x10 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x12\x1c\n" +
+	"\treconnect\x18\x11 \x01(\bR\treconnect\";\n" +
 	"\vPortMapping\x12\x16\n" +
 	"\x06remote\x18\x01 \x01(\tR\x06remote\x12\x14\n" +
 	"\x05local\x18\x02 \x01(\rR\x05local\"\xd0\x01\n" +
@@ -1346,12 +1366,13 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\tother_ids\x18\x06 \x03(\tR\botherIds\x12\x18\n" +
 	"\aaddress\x18\a \x01(\tR\aaddress\x12\x1f\n" +
 	"\vingress_url\x18\b \x01(\tR\n" +
-	"ingressUrl\"\x93\x01\n" +
+	"ingressUrl\"\xb1\x01\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12.\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x18.trivet.node.v1.PodStateR\x05state\x124\n" +
-	"\aproblem\x18\x04 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblemB*Z(trivet/proto/trivet/session/v1;sessionv1b\x06proto3"
+	"\aproblem\x18\x04 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblem\x12\x1c\n" +
+	"\tbypassing\x18\x05 \x03(\tR\tbypassingB*Z(trivet/proto/trivet/session/v1;sessionv1b\x06proto3"
 
 var (
 	file_trivet_session_v1_session_proto_rawDescOnce sync.Once

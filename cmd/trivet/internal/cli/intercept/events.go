@@ -113,7 +113,9 @@ func newReporter(a *cli.App, v verbosity, reserved, named bool) *reporter {
 	if jsonl {
 		queue.SetNotice(cli.MissedEvents)
 	}
-	r := &reporter{scope: a.Scope, jsonl: jsonl, log: newTextLog(v), now: a.Now, named: named, out: queue, queue: queue, stream: stream}
+	r := &reporter{
+		scope: completeHint(a), jsonl: jsonl, log: newTextLog(v), now: a.Now, named: named, out: queue, queue: queue, stream: stream,
+	}
 	r.closing, r.beginClose = context.WithCancel(context.Background())
 	return r
 }

@@ -47,6 +47,7 @@ type target struct {
 	filter            filterOptions
 	lease             time.Duration
 	force, replace    bool
+	reconnect         bool
 }
 
 // AddFlags defines the flags on cmd. A project file can set these and any other flags of
@@ -80,6 +81,7 @@ func (t *target) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&t.force, "force", false, "Replace a conflicting intercept whose owner is disconnected")
 	f.BoolVar(&t.replace, "replace", false, "With --all, also pause the container, so that it does no background work")
 	project.MarkSensitive(f, "force", "all")
+	AddReconnectFlag(f, &t.reconnect)
 }
 
 // validate checks the flags that apply to the whole command.
@@ -102,7 +104,7 @@ func (o *Options) validate(job Invocation) error {
 func (t *target) buildSpec(job Invocation) (client.InterceptSpec, error) {
 	spec := client.InterceptSpec{
 		Name: cmp.Or(t.name, session.WorkloadName(t.workload)), Workload: t.workload, Namespace: t.namespace,
-		Force: t.force, Lease: t.lease, Replace: t.replace,
+		Force: t.force, Lease: t.lease, Replace: t.replace, Reconnect: t.reconnect,
 		LocalHost: t.address, Hold: hold, Starting: job.RunsCommands(), Dial: job.Dial,
 	}
 	if _, port, err := net.SplitHostPort(t.address); err == nil && !strings.HasPrefix(t.address, "unix:") {

@@ -132,12 +132,37 @@ func (o *ProjectOptions) AddFlagsForKey(cmd *cobra.Command, key string) {
 // ApplyKey sets that flag from the project file, unless the command line has set it. It returns a notice
 // that describes the setting, or "" if there is none.
 func (o *ProjectOptions) ApplyKey(a *cli.App, cmd *cobra.Command) (notice string, _ error) {
-	key := cmd.Annotations[annotationOnlyKey]
 	file, err := o.openProject(a)
-	if err != nil || file == nil || cmd.Flags().Changed(key) {
+	if err != nil || file == nil {
 		return "", err
 	}
-	i := slices.IndexFunc(file.Settings, func(s project.Setting) bool { return s.Name == key })
+	return o.applyFirst(a, cmd, file, file.Settings)
+}
+
+// ApplyWorkloadKey is like ApplyKey, and takes the value that the file has for workload, or for any workload.
+func (o *ProjectOptions) ApplyWorkloadKey(a *cli.App, cmd *cobra.Command, workload string) (notice string, _ error) {
+	file, err := o.openProject(a)
+	if err != nil || file == nil {
+		return "", err
+	}
+	entries, err := selectEntries(file, "", workload)
+	if err != nil {
+		return "", err
+	}
+	settings := slices.Concat(entries[0].Settings, file.Settings)
+	if named := workloadOf(file, entries[0]); named != "" && session.WorkloadName(named) != session.WorkloadName(workload) {
+		settings = nil
+	}
+	return o.applyFirst(a, cmd, file, settings)
+}
+
+// applyFirst applies the first of some settings of file that has the command's key.
+func (o *ProjectOptions) applyFirst(a *cli.App, cmd *cobra.Command, file *project.File, settings []project.Setting) (string, error) {
+	key := cmd.Annotations[annotationOnlyKey]
+	if cmd.Flags().Changed(key) {
+		return "", nil
+	}
+	i := slices.IndexFunc(settings, func(s project.Setting) bool { return s.Name == key })
 	if i < 0 { // the other settings need not be trusted, but the key may be misspelled
 		return "", checkKeys(file, cmd.Root())
 	}
@@ -145,7 +170,7 @@ func (o *ProjectOptions) ApplyKey(a *cli.App, cmd *cobra.Command) (notice string
 		return "", err
 	}
 	l := &projectLoader{file: file, flags: cmd.Flags()}
-	err = l.apply(l.flags, file.Settings[i:i+1])
+	err := l.apply(l.flags, settings[i:i+1])
 	return l.formatNotice(), err
 }
 

@@ -18,6 +18,7 @@ import (
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/output/shell"
 	"trivet/internal/slicesx"
+	"trivet/local/runsession"
 	"trivet/local/session"
 )
 
@@ -81,6 +82,11 @@ func (s summarizer) Summarize(rt *session.Runtime) {
 		spec, status := rt.Intercepts[0].Spec(), rt.Intercepts[0].Status()
 		status.Ports = s.applyDevProxies(status.Ports)
 		lines = append(lines, describeOrigin(rt.Origin, status), s.app.Scope(suggestRequest(rt.Origin, spec, status, s.project)))
+	}
+	if runsession.OwnLog() != "" {
+		for _, i := range rt.Intercepts {
+			lines = append(lines, describeOlder(i, s.scope)...)
+		}
 	}
 	links := findLinks(rt.Intercepts)
 	if links.Set != "" && s.jsonl {

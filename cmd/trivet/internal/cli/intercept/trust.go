@@ -64,7 +64,7 @@ func checkTrust(a *cli.App, file *project.File, root *cobra.Command) error {
 		return render.Usagef("%s is not trusted", file.Path).WithHint("to ignore the file, add --project none")
 	}
 	return render.Usagef("%s %s", file.Path, problem).WithMeta(render.DetailKey, strings.Join(sensitive, "\n")).
-		WithHint("%s; to accept them, give run, intercept or replay the flag --trust", risk)
+		WithHint("%s; to accept them, give run, intercept, catch or replay the flag --trust", risk)
 }
 
 func isTerminal(stream any) bool {

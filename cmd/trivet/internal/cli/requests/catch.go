@@ -36,6 +36,7 @@ type catchOptions struct {
 	duration time.Duration
 	route    client.Route
 	save     saver
+	project  intercept.ProjectOptions
 }
 
 // NewCatchCommand returns the "trivet catch" command.
@@ -47,14 +48,14 @@ func NewCatchCommand(a *cli.App) *cobra.Command {
 		Long: `Print the next request to a workload that fails or is slow. The output includes
 the response, and the calls that the pod made in the meantime. The request is
 kept for a day, so that you can send it again with "trivet replay". A catch
-reads copies of the pods' traffic, and touches no request.
+reads copies of the pods' traffic. It touches no request, and sends none.
 
 By default, a request counts as failed if it gets a 5xx status, a gRPC error or
 no complete response.
 
-If the workload is your own program under "trivet dev", each caught read is sent
-to it three more times, so that "trivet replay --diff" knows what varies. A read
-that got a 5xx, or that --slower-than caught, is not repeated.
+A catch cannot read an HTTP/2 or gRPC connection that was open before it began.
+It names such connections, and --reconnect asks their callers to reconnect. That
+flag can also be set in trivet.yaml, and requires the "steal" permission.
 
 A file from --save holds the data of the workload's callers, for up to 5,000
 requests and 128 MiB. Only the credentials that trivet recognizes are masked.
@@ -117,6 +118,8 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 	f.Lookup("method").Usage = "Catch only requests with this `method` (repeatable)"
 	f.Lookup("key").Usage = "Catch only requests that carry this `KEY`, as in the header 'trivet: KEY'; " +
 		"use '" + session.OwnKey + "' for your own"
+	intercept.AddReconnectFlag(f, &o.spec.Reconnect)
+	o.project.AddFlagsForKey(cmd, "reconnect")
 	cli.AddRouteFlag(cmd, &o.route)
 	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key", "response-text")
 	cli.CompleteFlag(cmd, "status", cli.CompleteValues("failed", "4xx", "5xx"))
@@ -138,6 +141,12 @@ func (o *catchOptions) complete(a *cli.App, cmd *cobra.Command) (err error) {
 		if err := a.RequireStreamingFormat(cmd); err != nil {
 			return err
 		}
+	}
+	notice, err := o.project.ApplyWorkloadKey(a, cmd, o.spec.Workload)
+	if err != nil {
+		return err
+	} else if notice != "" {
+		a.Printer().Notef("%s", notice)
 	}
 	for i, port := range o.spec.Ports {
 		// The same LOCAL:REMOTE as for an intercept selects the same port.
@@ -188,7 +197,8 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 				warnAboutProtocols(a, status.Ports)
 			}
 		},
-		Warn:    network.Throttle(func(err error) { intercept.PrintWarning(a, err) }),
+		Warn:    network.Throttle(func(err error) { intercept.PrintEvent(a, session.WarningEvent("", err)) }),
+		Note:    func(e client.Event) { intercept.PrintEvent(a, e) },
 		Recover: func() { a.Printer().Notef("The catch has resumed.") },
 		Match: func(d inspector.Detail) error {
 			count++
