@@ -202,9 +202,8 @@ func TestOnlyReconnectAsksCallers(t *testing.T) {
 	}
 	stop := keepBusy(t, first.call)
 	ann := start("ann")
-	warning := ann.Await(t, waitTimeout, "warning", 0)
-	wantContains(t, "warning", warning.Message, "1 older HTTP/2 connection from "+first.LocalAddr().(*net.TCPAddr).IP.String())
-	wantContains(t, "hint", warning.Hint, " --reconnect")
+	awaitEventText(t, ann, "warning", "1 older HTTP/2 connection from "+first.LocalAddr().(*net.TCPAddr).IP.String())
+	awaitEventText(t, ann, "warning", "stop this command and run: trivet intercept")
 	stop()
 
 	bob := start("bob", "--reconnect")

@@ -3,6 +3,7 @@
 package takeover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +31,9 @@ const (
 	reconnectRingBytes = 8 << 20
 	// sweepInterval is how often a Reconnector looks for connections that have ended.
 	sweepInterval = 5 * time.Second
+	// maxSettleWait is how long a GOAWAY waits for the caller to settle. Under a steady load, the copy
+	// that shows this comes after the server's next write.
+	maxSettleWait = time.Second
 	// minAttemptDelay and maxAttemptDelay bound the pause after the server has written first.
 	minAttemptDelay, maxAttemptDelay = time.Millisecond, 250 * time.Millisecond
 )
@@ -66,6 +70,8 @@ type candidate struct {
 	dup      func() (int, error)
 	attempts int
 	retryAt  time.Time
+	// firstBoundary is when the caller could first have been asked.
+	firstBoundary time.Time
 }
 
 // NewReconnector returns a Reconnector without connections.
@@ -175,7 +181,12 @@ func (c *candidate) End(sniff.Direction, bool, time.Time) { c.hopeless = true }
 func (c *candidate) Close()                               { c.frameReader = frameReader{hopeless: c.hopeless} }
 
 func (c *candidate) tryGoAway() {
-	if now := time.Now(); !c.isAtBoundary() || !c.isSettled(now) || now.Before(c.retryAt) {
+	now := time.Now()
+	if !c.isAtBoundary() || now.Before(c.retryAt) {
+		return
+	}
+	c.firstBoundary = cmp.Or(c.firstBoundary, now)
+	if !c.isSettled(now) && now.Sub(c.firstBoundary) < maxSettleWait {
 		return
 	}
 	switch err := c.owner.writeGoAway(c.dup, c.next); {
