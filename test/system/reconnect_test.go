@@ -20,6 +20,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
@@ -30,11 +31,11 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// startPooledApp starts servePooledApp in the pod, and returns the ways to its ports.
-func startPooledApp(t *testing.T, c *harness.Cluster) (web, rpc *harness.Downstream) {
+// startPooledApp starts servePooledApp in the pod. It returns an open connection to its HTTP port, and the way to the other.
+func startPooledApp(t *testing.T, c *harness.Cluster) (web *reusingCaller, rpc *harness.Downstream) {
 	harness.Launch(t, harness.Command{Name: "app", Path: "/usr/bin/env", Args: []string{pooledAppEnv + "=1", os.Args[0]}, Net: c.Pod})
-	web = harness.NewDownstream(c.DownstreamNS, netip.AddrPortFrom(c.V4.Addr().Addr(), pooledHTTPPort))
-	wait.For(t, waitTimeout, "the application listens", func() error { return tryDial(t, web) })
+	web = newReusingCaller(t, harness.NewDownstream(c.DownstreamNS, netip.AddrPortFrom(c.V4.Addr().Addr(), pooledHTTPPort)))
+	wait.For(t, waitTimeout, "the application answers", func() error { return web.get("X-Dev: ok", harness.App) })
 	return web, harness.NewDownstream(c.DownstreamNS, netip.AddrPortFrom(c.V4.Addr().Addr(), pooledGRPCPort))
 }
 
@@ -130,7 +131,7 @@ func (p podCapture) listForeign(t *testing.T, callers ...net.Conn) (foreign []st
 			continue
 		}
 		source, destination := binary.BigEndian.Uint16(segment), binary.BigEndian.Uint16(segment[2:])
-		if link.Ifindex == loopback || !(isCaller[source] || isCaller[destination]) || bytes.Contains(segment, []byte("trivet")) {
+		if link.Ifindex == loopback || (!isCaller[source] && !isCaller[destination]) || bytes.Contains(segment, []byte("trivet")) {
 			foreign = append(foreign, fmt.Sprintf("%d > %d: %q", source, destination, segment))
 		} else {
 			others++
@@ -157,10 +158,9 @@ func cutIPHeader(etherType uint16, packet []byte) (protocol byte, payload []byte
 func TestCatchSendsNothing(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
-	web, rpc := startPooledApp(t, c)
-	busy, idle, plain := openRigid(t, rpc), openRigid(t, rpc), newReusingCaller(t, web)
+	plain, rpc := startPooledApp(t, c)
+	busy, idle := openRigid(t, rpc), openRigid(t, rpc)
 	get := func() error { return plain.get("X-Dev: ok", harness.App) }
-	requireNoError(t, get())
 	packets := startPodCapture(t, c)
 	from := regexp.QuoteMeta(busy.LocalAddr().(*net.TCPAddr).IP.String())
 	both := []string{"-p", fmt.Sprint(pooledHTTPPort), "--status", "418"}
@@ -205,6 +205,12 @@ func TestOnlyReconnectAsksCallers(t *testing.T) {
 	awaitEventText(t, ann, "warning", "1 older HTTP/2 connection from "+first.LocalAddr().(*net.TCPAddr).IP.String())
 	awaitEventText(t, ann, "warning", "stop this command and run: trivet intercept")
 	stop()
+	detached := c.MustRun(t, "intercept", harness.Workload, "--name", "dora", "-H", "x-dev=dora",
+		"-p", fmt.Sprint(localPort, ":", pooledGRPCPort), "--detach")
+	c.MustRun(t, "stop", "dora")
+	wantContains(t, "summary", detached.Out, "1 older connection from ")
+	wantContains(t, "summary", detached.Out, " --detach --reconnect\n")
+	t.Log(detached.Out)
 
 	bob := start("bob", "--reconnect")
 	first.awaitGoAway(t)
@@ -224,8 +230,9 @@ func TestCatchEndsPipelinedConnection(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
 	web, _ := startPooledApp(t, c)
-	conn := openConn(t, web)
+	conn := openConn(t, web.from)
 	const request = "POST /slow HTTP/1.1\r\nHost: shop\r\nConnection: keep-alive\r\nContent-Length: 4\r\n\r\nitem"
+	requireNoError(t, conn.SetDeadline(time.Now().Add(waitTimeout)))
 	_, _ = io.WriteString(conn, request)
 	ended := make(chan error, 1)
 	go func() {
@@ -246,7 +253,7 @@ func TestCatchEndsPipelinedConnection(t *testing.T) {
 		}
 	}()
 	startCatch(t, c, pooledHTTPPort, "--status", "418", "--reconnect")
-	requireNoError(t, <-ended) // the connection has a deadline
+	requireNoError(t, <-ended)
 }
 
 // TestTakeoverOnPrivilegedPort runs the node with the capabilities of the chart, and then without the one for such ports.
@@ -268,7 +275,8 @@ func TestTakeoverOnPrivilegedPort(t *testing.T) {
 			t.Parallel()
 			c := harness.StartServers(t)
 			c.NodeBinary = filepath.Join(c.Dir, "confined")
-			writeExecutable(t, c.NodeBinary, fmt.Appendf(nil, "#!/bin/sh\nexec setpriv --bounding-set %s --inh-caps -all %s \"$@\"\n", set, harness.Binary(t)))
+			const script = "#!/bin/sh\nexec setpriv --bounding-set %s --inh-caps -all %s \"$@\"\n"
+			writeExecutable(t, c.NodeBinary, fmt.Appendf(nil, script, set, harness.Binary(t)))
 			c.StartAppAndNode(t)
 			const port = 81
 			harness.StartNginx(t, c.Pod, t.TempDir(), harness.App, netip.AddrPortFrom(netip.IPv4Unspecified(), port))

@@ -307,3 +307,22 @@ func TestDecideWeighsPresenceAndTime(t *testing.T) {
 		}
 	}
 }
+
+func TestWhoAsksCallersToReconnect(t *testing.T) {
+	filter := map[string]string{"x-dev": "me"}
+	for name, tc := range map[string]struct {
+		change func(*nodev1.Intercept)
+		want   bool
+	}{
+		"default":               {func(i *nodev1.Intercept) { i.GrpcTunnel = nil }, false},
+		"with the flag":         {func(i *nodev1.Intercept) { i.GrpcTunnel, i.Reconnect = nil, true }, true},
+		"Telepresence":          {func(i *nodev1.Intercept) { i.GrpcTunnel = new(nodev1.GrpcTunnel) }, true},
+		"Telepresence, filter":  {func(i *nodev1.Intercept) { i.GrpcTunnel, i.HeaderFilters = new(nodev1.GrpcTunnel), filter }, false},
+		"Telepresence, wiretap": {func(i *nodev1.Intercept) { i.GrpcTunnel, i.Wiretap = new(nodev1.GrpcTunnel), true }, false},
+	} {
+		r := decideFor(testPod(), nil, []*nodev1.Intercept{intercept("a", active, tc.change)}).routes["a"]
+		if !r.isRouted() || r.reconnect != tc.want {
+			t.Errorf("%s: route = %+v, want reconnect = %t", name, r, tc.want)
+		}
+	}
+}

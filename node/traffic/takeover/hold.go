@@ -106,7 +106,8 @@ type skipReader struct {
 
 func (r *skipReader) Read(p []byte) (int, error) {
 	n, err := io.CopyN(io.Discard, r.in, r.skip)
-	if r.skip -= n; err != nil {
+	r.skip -= n
+	if err != nil {
 		return 0, err
 	}
 	return r.in.Read(p)

@@ -62,7 +62,7 @@ type Reconnector struct {
 	}
 }
 
-// A candidate is a connection that may be HTTP/2. It is a [sniff.Stream].
+// A candidate is a connection that may be HTTP/2.
 type candidate struct {
 	frameReader
 	owner *Reconnector
@@ -131,12 +131,11 @@ func (r *Reconnector) serve(ctx context.Context, open func() (*netns.Handle, err
 
 // Accept implements [sniff.Handler].
 func (r *Reconnector) Accept(conn sniff.Conn) sniff.Stream {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if c := r.candidates[conn.Caller]; c != nil && conn.Joined {
-		return c
+	if !conn.Joined {
+		return nil
 	}
-	return nil
+	// The capture asks once, and may do so before the connection is added.
+	return &stream{owner: r, caller: conn.Caller}
 }
 
 // Advance implements [sniff.Handler].
@@ -171,14 +170,42 @@ func (r *Reconnector) remove(caller netip.AddrPort) {
 	delete(r.candidates, caller)
 }
 
-func (c *candidate) Data(s sniff.Segment) {
-	c.read(s)
-	c.tryGoAway()
+// A stream is the [sniff.Stream] that feeds the candidate of a caller, once there is one.
+type stream struct {
+	owner     *Reconnector
+	caller    netip.AddrPort
+	candidate *candidate
 }
 
-func (c *candidate) Gap(d sniff.Direction, n int)         { c.skip(d, n) }
-func (c *candidate) End(sniff.Direction, bool, time.Time) { c.hopeless = true }
-func (c *candidate) Close()                               { c.frameReader = frameReader{hopeless: c.hopeless} }
+func (s *stream) Data(segment sniff.Segment) {
+	if s.candidate == nil {
+		s.owner.mu.Lock()
+		s.candidate = s.owner.candidates[s.caller]
+		s.owner.mu.Unlock()
+	}
+	if c := s.candidate; c != nil {
+		c.read(segment)
+		c.tryGoAway()
+	}
+}
+
+func (s *stream) Gap(d sniff.Direction, n int) {
+	if s.candidate != nil {
+		s.candidate.skip(d, n)
+	}
+}
+
+func (s *stream) End(sniff.Direction, bool, time.Time) {
+	if s.candidate != nil {
+		s.candidate.hopeless = true
+	}
+}
+
+func (s *stream) Close() {
+	if c := s.candidate; c != nil {
+		c.frameReader = frameReader{hopeless: c.hopeless}
+	}
+}
 
 func (c *candidate) tryGoAway() {
 	now := time.Now()

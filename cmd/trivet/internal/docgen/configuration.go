@@ -133,8 +133,8 @@ func projectTable() string {
 	root := newRoot(io.Discard)
 	allowed, usage := intercept.ProjectKeys(root), map[string]string{"workload": "The workload, unless the command names one"}
 	for _, cmd := range append(descendants(root), root) {
-		// Only the commands that read trivet.yaml have --trust.
-		if cmd != root && cmd.Flags().Lookup("trust") == nil {
+		// Only the commands that read trivet.yaml have --trust. The flags of catch are no keys, except one that intercept has too.
+		if cmd != root && (cmd.Flags().Lookup("trust") == nil || cmd.Name() == "catch") {
 			continue
 		}
 		for _, f := range ownFlags(cmd) {

@@ -10,6 +10,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/internal/config"
+	"trivet/internal/errs"
 	"trivet/internal/lazyregexp"
 	"trivet/internal/output/render"
 	"trivet/local/requests/catch"
@@ -144,7 +145,7 @@ func (c *catcher) launch(cfg catch.Config, spec catch.Spec) <-chan error {
 				return nil
 			},
 			Recover: func() { change(func() { s.Warning = nil }) },
-			Warn:    func(err error) { change(func() { s.Warning = err }) },
+			Warn:    func(err error) { change(func() { s.Warning = suggestCommand(err, spec) }) },
 		})
 		change(func() {
 			s.Phase = catchEnded
@@ -187,4 +188,14 @@ func (c *catcher) close() {
 	c.stopLocked()
 	c.mu.Unlock()
 	c.wg.Wait()
+}
+
+// suggestCommand completes the hint of a warning that suggests --reconnect, which only the command has.
+func suggestCommand(warning error, spec catch.Spec) error {
+	e := errs.From(warning)
+	if e.Hint != client.ReconnectHint {
+		return warning
+	}
+	return e.WithHint("%s; to do so, run: trivet catch %s -n %s --reconnect",
+		e.Hint, errs.ShellQuote(spec.Workload), errs.ShellQuote(spec.Namespace))
 }
