@@ -6,6 +6,9 @@ import (
 	"bytes"
 	"time"
 
+	"golang.org/x/net/http2"
+
+	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
 	"trivet/node/traffic/sniff"
 )
@@ -22,29 +25,22 @@ const (
 // A frameChain follows the frames of one direction, from the first segment that starts like one.
 type frameChain struct {
 	following bool
-	// header has the first filled bytes of a frame, of whose payload remaining bytes are still to come.
-	header            [frameHeaderSize]byte
-	filled, remaining int
-	// inBlock is set between the frames of a header block, where no other may come.
-	inBlock bool
+	frames    h2.Scanner
 }
 
-// consume calls found for each frame that starts in a segment, until one is invalid.
-func (c *frameChain) consume(data []byte, found func(frameHeader)) {
-	for c.following = true; ; {
-		skipped := min(c.remaining, len(data))
-		n := copy(c.header[c.filled:], data[skipped:])
-		c.remaining, c.filled, data = c.remaining-skipped, c.filled+n, data[skipped+n:]
-		if c.filled < frameHeaderSize {
-			return
-		}
-		h := parseFrameHeader(c.header[:])
-		if !h.isValid() || c.inBlock != (h.kind == frameContinuation) {
+// consume calls found for each frame that ends in a segment, until one is unusual.
+func (c *frameChain) consume(data []byte, found func(h2.Header)) {
+	c.following, c.frames.Accept = true, h2.Header.IsUsual
+	for len(data) > 0 {
+		frame, rest, err := c.frames.Scan(data)
+		if err != nil {
 			*c = frameChain{}
 			return
 		}
-		c.filled, c.remaining, c.inBlock = 0, h.length, h.hasFields() && h.flags&flagEndHeaders == 0
-		found(h)
+		if frame != nil {
+			found(frame.Header)
+		}
+		data = rest
 	}
 }
 
@@ -52,7 +48,7 @@ func (c *frameChain) consume(data []byte, found func(frameHeader)) {
 type frameReader struct {
 	input, output frameChain
 	// opened has the HEADERS frames of the latest streams that the caller has opened.
-	opened map[uint32]frameHeader
+	opened map[uint32]h2.Header
 	// proven is set while output follows from the response to such a frame. A body may resemble
 	// frames, but it does not answer them.
 	proven bool
@@ -91,32 +87,34 @@ func isOtherProtocol(data []byte) bool {
 	return isRequest || bytes.HasPrefix(data, []byte("HTTP/1.")) || bytes.HasPrefix(data, []byte("\x17\x03\x03"))
 }
 
-func (r *frameReader) noteRequest(h frameHeader) {
-	if h.kind != frameHeaders {
+func (r *frameReader) noteRequest(h h2.Header) {
+	if h.Type != http2.FrameHeaders {
 		return
 	}
 	if r.opened == nil || len(r.opened) == maxOpened {
-		r.opened = map[uint32]frameHeader{}
+		r.opened = map[uint32]h2.Header{}
 	}
-	r.opened[h.stream] = h
+	r.opened[h.Stream] = h
 }
 
-func (r *frameReader) noteResponse(h frameHeader) {
-	request, isOpened := r.opened[h.stream]
+func (r *frameReader) noteResponse(h h2.Header) {
+	request, isOpened := r.opened[h.Stream]
 	isEcho := h == request
-	r.proven = r.proven || (h.kind == frameHeaders && isOpened && !isEcho)
+	r.proven = r.proven || (h.Type == http2.FrameHeaders && isOpened && !isEcho)
 	// A later GOAWAY must not name a higher stream (RFC 9113, section 6.8).
-	r.hopeless = r.hopeless || h.kind == frameGoAway
+	r.hopeless = r.hopeless || h.Type == http2.FrameGoAway
 }
 
 // skip passes over bytes that were missed.
 func (r *frameReader) skip(d sniff.Direction, n int) {
-	chain := &r.input
+	chain, found := &r.input, r.noteRequest
 	if d == sniff.Output {
-		chain, r.next = &r.output, r.next+uint32(n)
+		chain, found, r.next = &r.output, r.noteResponse, r.next+uint32(n)
 	}
-	if n <= chain.remaining {
-		chain.remaining -= n
+	if 0 < n && n <= chain.frames.Remaining() {
+		if frame := chain.frames.Skip(n); frame != nil {
+			found(frame.Header)
+		}
 		return
 	}
 	// The gap may hide a GOAWAY, after which the caller opens no stream.
@@ -125,7 +123,7 @@ func (r *frameReader) skip(d sniff.Direction, n int) {
 
 // isAtBoundary reports whether a frame may follow the output so far.
 func (r *frameReader) isAtBoundary() bool {
-	return r.proven && !r.hopeless && r.output.filled+r.output.remaining == 0 && !r.output.inBlock
+	return r.proven && !r.hopeless && r.output.frames.IsIdle()
 }
 
 // isSettled reports whether the caller has acted on the output so far. It then has the fewest queued

@@ -2,7 +2,11 @@
 
 package takeover
 
-import "encoding/binary"
+import (
+	"golang.org/x/net/http2"
+
+	"trivet/internal/http/h2"
+)
 
 // A Kind classifies a segment that a caller has sent. Greater values say more.
 type Kind uint8
@@ -20,98 +24,29 @@ const (
 	Request
 )
 
-// Frame layout and types from RFC 9113.
-const (
-	frameHeaderSize = 9
-
-	frameData         = 0
-	frameHeaders      = 1
-	framePriority     = 2
-	frameReset        = 3
-	frameSettings     = 4
-	framePushPromise  = 5
-	framePing         = 6
-	frameGoAway       = 7
-	frameWindowUpdate = 8
-	frameContinuation = 9
-
-	flagEndHeaders = 0x4
-)
-
-// A frameHeader is the start of an HTTP/2 frame.
-type frameHeader struct {
-	length      int
-	kind, flags byte
-	stream      uint32
-}
-
-func parseFrameHeader(b []byte) frameHeader {
-	return frameHeader{int(binary.BigEndian.Uint32(b) >> 8), b[3], b[4], binary.BigEndian.Uint32(b[5:])}
-}
-
-func (h frameHeader) hasFields() bool {
-	return h.kind == frameHeaders || h.kind == framePushPromise || h.kind == frameContinuation
-}
-
-// isValid checks the streams, flags and fixed lengths of RFC 9113, section 6. Few other bytes pass.
-func (h frameHeader) isValid() bool {
-	ofStream, flags := h.stream != 0, byte(0)
-	var valid bool
-	switch h.kind {
-	case frameData:
-		valid, flags = ofStream, 0x9
-	case frameHeaders, framePushPromise, frameContinuation:
-		valid, flags = ofStream && h.length > 0, 0x2d
-	case framePriority:
-		valid = ofStream && h.length == 5
-	case frameReset:
-		valid = ofStream && h.length == 4
-	case frameSettings:
-		valid, flags = !ofStream && h.length%6 == 0, 0x1
-	case framePing:
-		valid, flags = !ofStream && h.length == 8, 0x1
-	case frameGoAway:
-		valid = !ofStream && h.length >= 8
-	case frameWindowUpdate:
-		valid = h.length == 4
-	}
-	return valid && h.flags&^flags == 0 && h.stream < 1<<31
-}
-
 // classify returns the kind of a segment of size bytes that begins with start.
 func classify(start []byte, size int) Kind {
 	if isWebSocketFrame(start) {
 		return Stream
 	}
-	kind := Opaque
-	for at := 0; at < size; {
-		if at+frameHeaderSize > len(start) {
-			if len(start) == size {
-				return Opaque // the segment ends inside a frame header
-			}
-			break
+	if !h2.AreFrames(start) {
+		return Opaque
+	}
+	kind, end := Stream, 0
+	for h := range h2.Frames(start) {
+		end += h2.HeaderSize + h.Length
+		switch {
+		case h.Type == http2.FrameData:
+		case end > size:
+			return Opaque // only DATA is large enough to continue in the next segment as a rule
+		default:
+			kind = HTTP2
 		}
-		length, frame := classifyFrame(start[at:])
-		at += frameHeaderSize + length
-		// Only DATA is large enough to continue in the next segment as a rule.
-		if frame == Opaque || (frame == HTTP2 && at > size) {
-			return Opaque
-		}
-		kind = max(kind, frame)
+	}
+	if len(start) == size && end < size {
+		return Opaque // the segment ends inside a frame header
 	}
 	return kind
-}
-
-// classifyFrame checks the header of a frame from an HTTP/2 client, which opens the odd streams.
-func classifyFrame(header []byte) (length int, _ Kind) {
-	switch h := parseFrameHeader(header); {
-	case !h.isValid(), h.stream != 0 && h.stream%2 == 0:
-		return h.length, Opaque
-	case h.kind == frameData:
-		return h.length, Stream
-	default:
-		return h.length, HTTP2
-	}
 }
 
 // isWebSocketFrame reports whether b starts with a masked data, ping or pong frame of

@@ -58,7 +58,7 @@ func TestGoAwayLandsBetweenFrames(t *testing.T) {
 				if request.Header().Type != http2.FrameData {
 					continue
 				}
-				response := makeFrame(frameHeaders, flagEndHeaders, id, "\x88") + makeFrame(frameData, 1, id, payload)
+				response := makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, id, "\x88") + makeFrame(http2.FrameData, 1, id, payload)
 				_, _ = io.WriteString(server, response[:4096])
 				_, _ = io.WriteString(server, response[4096:])
 			}
@@ -66,7 +66,7 @@ func TestGoAwayLandsBetweenFrames(t *testing.T) {
 		callers.Go(func() {
 			in := http2.NewFramer(nil, caller)
 			for id := uint32(1); ; {
-				_, _ = io.WriteString(caller, makeFrame(frameHeaders, flagEndHeaders, id, "\x83\x86\x84")+makeFrame(frameData, 1, id, "{}"))
+				_, _ = io.WriteString(caller, makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, id, "\x83\x86\x84")+makeFrame(http2.FrameData, 1, id, "{}"))
 				for id += 2; ; {
 					frame, err := in.ReadFrame()
 					data, isData := frame.(*http2.DataFrame)
