@@ -10,8 +10,10 @@ import (
 	"net/http"
 	"net/netip"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -156,4 +158,33 @@ func serveUntilBlocked(t *testing.T, ln net.Listener) net.Conn {
 		}
 		return conn
 	}
+}
+
+// P10 and P12. A connection that is in use stays with the old process, so the new one must name it.
+func TestBusyHTTP2CallerOutlastsUpgrade(t *testing.T) {
+	t.Parallel()
+	c := harness.StartServers(t)
+	c.NodeBinary = filepath.Join(c.Dir, "trivet")
+	installBinary(t, c.NodeBinary)
+	c.StartAppAndNode(t)
+	_, rpc := startPooledApp(t, c)
+	localPort, _ := serveName(t, harness.Local)
+	start := func(name string) *harness.Intercept {
+		return startActive(t, c, harness.InterceptOptions{
+			Name: name, LocalPort: localPort, Port: strconv.Itoa(pooledGRPCPort), Args: []string{"--header", "x-dev=" + name},
+		})
+	}
+	start("before")
+	caller := openRigid(t, rpc)
+	req, _ := http.NewRequest(http.MethodPost, "http://app/grpc.health.v1.Health/Watch", strings.NewReader("\x00\x00\x00\x00\x00"))
+	req.Header.Set("Content-Type", "application/grpc")
+	watch, err := caller.h2.RoundTrip(req)
+	requireNoError(t, err)
+	stop := keepBusy(t, caller.call)
+
+	upgradeNode(t, c)
+	awaitEventText(t, start("after"), "warning", "1 older HTTP/2 connection")
+	stop()
+	watch.Body.Close()
+	wait.Until(t, "the quiet caller is asked to reconnect", func() bool { return !caller.h2.CanTakeNewRequest() })
 }

@@ -26,8 +26,8 @@ const (
 	segmentsOffset = 152
 )
 
-// transparentBit is the field transparent in the first byte of inet_diag_sockopt, on a little-endian machine.
-const transparentBit = 1 << 5
+// The fields transparent and bind_address_no_port in the first and second byte of inet_diag_sockopt, on a little-endian machine.
+const transparentBit, noPortBit = 1 << 5, 1 << 0
 
 // maxSockets limits the replies to one request.
 const maxSockets = 32 << 10
@@ -123,8 +123,8 @@ func parseSocket(b []byte) (Socket, error) {
 			s.SegmentsIn = binary.NativeEndian.Uint32(a.Value[segmentsOffset:])
 			s.SegmentsOut = binary.NativeEndian.Uint32(a.Value[segmentsOffset+4:])
 		}
-		if a.Attr.Type == netlink.INET_DIAG_SOCKOPT && len(a.Value) > 0 {
-			s.Transparent = a.Value[0]&transparentBit != 0
+		if a.Attr.Type == netlink.INET_DIAG_SOCKOPT && len(a.Value) > 1 {
+			s.Transparent, s.BindsNoPort = a.Value[0]&transparentBit != 0, a.Value[1]&noPortBit != 0
 		}
 	}
 	return s, nil

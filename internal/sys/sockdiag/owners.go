@@ -20,9 +20,8 @@ type Owners map[uint32]descriptor
 
 type descriptor struct{ pid, fd int }
 
-// FindOwners searches the processes in ns for the given sockets. It skips processes that it cannot read.
-func FindOwners(ns *netns.Handle, sockets []Socket) Owners {
-	var pids []int
+// FindOwners searches the processes in ns, and those in pids, for the given sockets. It skips processes that it cannot read.
+func FindOwners(ns *netns.Handle, sockets []Socket, pids ...int) Owners {
 	procs, _ := procfs.AllProcs()
 	for _, proc := range procs {
 		if id, err := netns.Identify(fmt.Sprintf("/proc/%d/ns/net", proc.PID)); err == nil && id == ns.ID() {

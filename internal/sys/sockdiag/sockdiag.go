@@ -46,6 +46,8 @@ type Socket struct {
 	DualStack bool
 	// Transparent is the option IP_TRANSPARENT, which a connection inherits from its listener.
 	Transparent bool
+	// BindsNoPort is the option IP_BIND_ADDRESS_NO_PORT.
+	BindsNoPort bool
 	// SegmentsIn and SegmentsOut are wrapping counts of the segments with data. Only Lookup sets them.
 	SegmentsIn, SegmentsOut uint32
 

@@ -34,8 +34,8 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 	}
 	c.forwarder.noteBystander()
 	if c.leg == nil {
-		c.forwarder.spliced.Store(c, contentUnread)
-		defer c.forwarder.spliced.Delete(c)
+		c.pod.spliced.Store(c, contentUnread)
+		defer c.pod.spliced.Delete(c)
 	}
 	app, err := c.pod.dialApp(ctx, c.dst, c.source(), c.socket)
 	c.releasePod()
@@ -102,10 +102,10 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 	takesPort := slices.ContainsFunc(rules, func(r Rule) bool { return !r.SharesPort() })
 	hasFilter := slices.ContainsFunc(rules, Rule.ReadsRequests)
 	var conns []steal.ExistingConn
-	for key, content := range p.forwarder.spliced.Range {
+	for key, content := range p.spliced.Range {
 		c := key.(*connection)
 		wanted := takesPort || (hasFilter && content != contentNotHTTP)
-		if tcp, ok := c.socket.(*net.TCPConn); ok && wanted && c.pod.uid == p.uid && c.port() == rules[0].Port {
+		if tcp, ok := c.socket.(*net.TCPConn); ok && wanted && c.port() == rules[0].Port {
 			conns = append(conns, steal.DescribeConn(tcp, c.dst))
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"context"
 	"log/slog"
 	"math"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -89,9 +88,6 @@ type Forwarder struct {
 	tasks atomic.Int64
 	// lastCall is broadcast for [httproute.Options.LastCall].
 	lastCall notify.Signal
-	// spliced has a *connection key for each TCP connection that goes to the application whole, as one
-	// does that has outlasted its agent. The value is its splicedContent.
-	spliced sync.Map
 }
 
 // message is a message to the forwarder actor.

@@ -37,7 +37,7 @@ func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }
 // Pod is the state that an agent shares with its connections. It is reference
 // counted, because connections can outlive the agent.
 type Pod struct {
-	name, uid string
+	name      string
 	forwarder *Forwarder
 	Backend   steal.Backend
 	Routes    *Routes
@@ -59,6 +59,9 @@ type Pod struct {
 	probeSlots   chan struct{}
 	health       *nodehealth.PodWatch
 	overloadSeen chan struct{}
+	// spliced has a *connection key for each TCP connection that goes to the application whole.
+	// The value is its splicedContent.
+	spliced sync.Map
 	// unreadable holds, by Port, NotHTTP or usesTLS until the port receives a request, and then "".
 	unreadable        sync.Map
 	unreadableChanged chan struct{}
@@ -78,7 +81,7 @@ type Pod struct {
 // NewPod returns a Pod that owns backend and has one reference.
 func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels TunnelOpener) *Pod {
 	p := &Pod{
-		name: pod.Namespace + "/" + pod.Name, uid: pod.UID, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
+		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		Logger: f.cfg.Logger.With("pod", pod.Namespace+"/"+pod.Name), metrics: f.metrics, tunnels: tunnels, refs: 1,
 		forwarder: f, probeSlots: make(chan struct{}, maxProbeSlots), overloadSeen: make(chan struct{}, 1),
 		unreadableChanged: make(chan struct{}, 1), CheckListeners: make(chan struct{}, 1),

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/probes"
+	"trivet/node/traffic/steal"
 	"trivet/tunnel"
 )
 
@@ -69,30 +70,14 @@ func (c *connection) routeRequests(ctx context.Context) (outcome, reason) {
 	defer c.keepPod()()
 	r := c.newRouter(ctx)
 	defer r.legs.Wait()
-	defer c.listWhenStale()()
+	defer c.pod.spliced.Delete(c)
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
 		Memory: c.forwarder.memoryLevel, Shed: c.forwarder.isShedding, OnPanic: c.pod.health.NotePanic,
 		Drain: c.pod.Routes.retired, LastCall: c.forwarder.lastCall.Next(), CloseIdle: c.pod.Routes.fresh.ctx,
-		IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
+		OnLinger: func() { steal.Disown(c.socket) }, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
 	})
 	return outcomeRouted, reasonClean
-}
-
-// listWhenStale lets the pod's next agent find c, if that stays in use after its own agent has stopped. The
-// caller must call unlist once c has closed.
-func (c *connection) listWhenStale() (unlist func()) {
-	listed := make(chan struct{})
-	stop := context.AfterFunc(c.pod.Routes.fresh.ctx, func() {
-		defer close(listed)
-		c.forwarder.spliced.LoadOrStore(c, contentUnread)
-	})
-	return func() {
-		if !stop() {
-			<-listed
-		}
-		c.forwarder.spliced.Delete(c)
-	}
 }
 
 // Route implements httproute.Router.
@@ -201,7 +186,7 @@ func (r *requestRouter) Observe(e httproute.Event) {
 func (r *requestRouter) observeSpliced(cause string) {
 	rules := r.pod.Routes.rulesOf(r.port())
 	if rules.plain == nil && r.probe.Load() == nil {
-		r.forwarder.spliced.Store(r.owner, contentNotHTTP)
+		r.pod.spliced.Store(r.owner, contentNotHTTP)
 	}
 	for _, rr := range rules.filters {
 		r.pod.RecordUnreadable(rr.Rule, cause)

@@ -145,7 +145,7 @@ func (c *http2Conn) awaitEnd(peers *sync.WaitGroup) {
 			return
 		case <-drain:
 			drain = nil
-			c.update(c.letGoLocked)
+			c.update(c.lingerLocked)
 		case <-lastCall:
 			lastCall = nil
 			c.update(c.askToReconnectLocked)

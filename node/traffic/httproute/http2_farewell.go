@@ -30,6 +30,14 @@ type farewell struct {
 // letGoLocked ends the connection at its next quiet moment.
 func (c *http2Conn) letGoLocked() { c.leaving = true }
 
+// lingerLocked handles [Options.Drain].
+func (c *http2Conn) lingerLocked() {
+	c.letGoLocked()
+	if !c.alone && c.opts.OnLinger != nil {
+		c.opts.OnLinger()
+	}
+}
+
 // askToReconnectLocked tells the caller at once to open no more streams.
 func (c *http2Conn) askToReconnectLocked() { c.leaving, c.urgent = true, true }
 

@@ -80,6 +80,8 @@ type Options struct {
 	// Drain is closed to let go of the caller at a moment without open requests: with "Connection: close" on
 	// an HTTP/1 response, or with a GOAWAY frame once HTTP/2 has been quiet. No request fails because of it.
 	Drain <-chan struct{}
+	// OnLinger, if set, is called after Drain for an HTTP/2 connection to the application, which may go on for long.
+	OnLinger func()
 	// LastCall is closed shortly before ctx ends. An HTTP/2 caller that is still busy then gets its GOAWAY frame.
 	LastCall <-chan struct{}
 	// CloseIdle is done when an HTTP/1 connection must also be closed if it is idle.

@@ -61,7 +61,7 @@ type Backend interface {
 	// CheckSourceIP returns an error if DialApp could not preserve source addresses.
 	CheckSourceIP() error
 	// ExistingConns lists the inbound connections that the application itself has on
-	// port.
+	// port, and those after [Disown].
 	ExistingConns(port uint16) ([]ExistingConn, error)
 	// Datagrams returns the socket for stolen UDP traffic, or nil if UDP is
 	// unsupported. The backend owns it.

@@ -7,6 +7,8 @@ import (
 	"net"
 	"net/netip"
 
+	"golang.org/x/sys/unix"
+
 	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/sourceip"
 	"trivet/tunnel"
@@ -46,6 +48,13 @@ func DescribeConn(c *net.TCPConn, to netip.AddrPort) ExistingConn {
 		Reset: func() error { tunnel.Reset(c); return nil },
 		Dup:   func() (int, error) { return sockutil.Dup(c) },
 	}
+}
+
+// Disown makes [Backend.ExistingConns] list a stolen connection that no longer follows the pod's intercepts, in this
+// process and in the next. The kernel holds the mark: an option that has no effect on a connected socket.
+func Disown(c net.Conn) {
+	// This fails only if c is closed or no socket.
+	_ = sockutil.WithFD(c, func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1) })
 }
 
 // SourceAddr returns the remote address of c, or the zero value if c is not TCP.

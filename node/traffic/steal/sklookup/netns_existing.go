@@ -17,6 +17,7 @@ import (
 // ExistingConns implements steal.Backend. Stolen connections have the same
 // addresses as the application's, so they are excluded by socket inode, as are the
 // connections of DialApp. Those that TPROXY has sent to a sidecar are excluded too.
+// A stolen connection counts again after steal.Disown.
 func (p *podNetwork) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 	open, err := sockdiag.Connections(p.NS, port)
 	if err != nil {
@@ -26,17 +27,21 @@ func (p *podNetwork) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 	if err != nil || len(open) == 0 {
 		return nil, err
 	}
-	ours, err := ownSockets()
+	ours, pids, err := ownSockets()
 	if err != nil {
 		return nil, fmt.Errorf("list the node's sockets: %w", err)
 	}
 	// Each result keeps this list, so it has only the sockets that can have an owner.
 	var accepted []sockdiag.Socket
-	findOwners := sync.OnceValue(func() sockdiag.Owners { return sockdiag.FindOwners(p.NS, accepted) })
+	var holders []int // of sockets outside the pod's processes
+	findOwners := sync.OnceValue(func() sockdiag.Owners { return sockdiag.FindOwners(p.NS, accepted, holders...) })
 	var out []steal.ExistingConn
 	for _, s := range open {
-		if ours[s.Inode] || ours[s.PeerInode] {
+		if (ours[s.Inode] && !s.BindsNoPort) || ours[s.PeerInode] {
 			continue
+		}
+		if s.BindsNoPort {
+			holders = pids
 		}
 		if s.Inode != 0 {
 			accepted = append(accepted, s)
@@ -66,13 +71,13 @@ func (p *podNetwork) omitDiverted(open []sockdiag.Socket, port uint16) ([]sockdi
 }
 
 // ownSockets returns the socket inodes of this process and of the other traffic
-// processes during an upgrade.
-func ownSockets() (map[uint32]bool, error) {
+// processes during an upgrade, and the IDs of these processes.
+func ownSockets() (inodes map[uint32]bool, pids []int, _ error) {
 	procs, err := procfs.AllProcs()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	inodes := map[uint32]bool{}
+	inodes = map[uint32]bool{}
 	for _, proc := range procs {
 		self := proc.PID == os.Getpid()
 		if !self && !isPeer(proc) {
@@ -80,10 +85,11 @@ func ownSockets() (map[uint32]bool, error) {
 		}
 		err := sockdiag.AddInodes(inodes, proc.PID)
 		if err != nil && self { // a sibling may have exited
-			return nil, err
+			return nil, nil, err
 		}
+		pids = append(pids, proc.PID)
 	}
-	return inodes, nil
+	return inodes, pids, nil
 }
 
 // isPeer reports whether proc has the arguments and the PID namespace of this process. Its
