@@ -147,7 +147,8 @@ func serveUntilBlocked(t *testing.T, ln net.Listener) net.Conn {
 		conn, err := ln.Accept()
 		requireNoError(t, err)
 		method := make([]byte, len("GET"))
-		if _, _ = io.ReadFull(conn, method); string(method) != http.MethodGet {
+		_, _ = io.ReadFull(conn, method)
+		if string(method) != http.MethodGet {
 			conn.Close()
 			continue
 		}
