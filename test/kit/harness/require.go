@@ -23,6 +23,7 @@ type Tool struct {
 var (
 	NGINX      = Tool{Command: "nginx", Package: "nginx-light"}
 	Curl       = Tool{Command: "curl", Package: "curl"}
+	HAProxy    = Tool{Command: "haproxy", Package: "haproxy"}
 	Prometheus = Tool{Command: "prometheus", Package: "prometheus"}
 )
 
