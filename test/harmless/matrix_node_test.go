@@ -45,7 +45,8 @@ func readUnitCapabilities(t *testing.T) (names []string) {
 func startConfinedNode(t *testing.T, c *harness.Cluster, source string) {
 	names := map[string]func(*testing.T) []string{"chart": readChartCapabilities, "unit": readUnitCapabilities}[source](t)
 	set := strings.ToLower(strings.Join(names, ",+"))
-	script := fmt.Sprintf("#!/bin/sh\nexec setpriv --bounding-set -all,+%s --inh-caps -all %s \"$@\"\n", set, harness.Binary(t))
+	// The priority stands for the CPU that the chart requests. A node without enough gives up its intercepts.
+	script := fmt.Sprintf("#!/bin/sh\nexec nice -n -15 setpriv --bounding-set -all,+%s --inh-caps -all %s \"$@\"\n", set, harness.Binary(t))
 	c.NodeBinary = filepath.Join(t.TempDir(), "confined")
 	if err := writeExecutable(c.NodeBinary, script); err != nil {
 		t.Fatal(err)

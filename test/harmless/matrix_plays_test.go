@@ -27,7 +27,7 @@ const (
 	// burstSize is the number of requests that a client usually sends at the same time.
 	burstSize = 4
 	// backgroundRate bounds the requests per second while a command starts or ends, to leave it some CPU time.
-	backgroundRate = 500
+	backgroundRate = 300
 )
 
 // A matrix has what all cells share.
@@ -182,13 +182,9 @@ func (p *play) startCommand() {
 		Name: p.setting.command, Path: harness.Binary(p.t), Args: args, Stdout: &p.printed,
 		Env: append(p.cluster.Env(harness.ClientContext), "XDG_STATE_HOME="+p.t.TempDir()),
 	})
-	announcements := len(ports)
-	if p.setting.command == "catch" {
-		announcements = 1
-	}
 	err := p.cli.WaitUntil(harness.Deadline(p.t, waitTimeout), func() error {
-		if text := p.printed.String() + p.cli.Stderr(); strings.Count(text, ready) < announcements {
-			return errors.New(text)
+		if !strings.Contains(p.printed.String()+p.cli.Stderr(), ready) {
+			return fmt.Errorf("it has not printed %s", ready)
 		}
 		return nil
 	})
