@@ -62,6 +62,11 @@ func (k clientKind) sharesConnection() bool {
 	return k.protocol() != protoHTTP1 && k.keepsConnections() && k.program != "nginx"
 }
 
+// multiplexes reports whether they also use it at the same time. Python's take turns; see client.py.
+func (k clientKind) multiplexes() bool {
+	return k.sharesConnection() && k != clientKind{"python", protoHTTP2}
+}
+
 // A session is a client with its own connections to one port. It connects for its first request.
 type session struct {
 	// send sends the requests at the same time, and sets their outcomes.

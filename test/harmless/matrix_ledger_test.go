@@ -32,6 +32,8 @@ type request struct {
 	phase  string
 	// breakpoint, if not nil, stops the request on the laptop until it is closed. Such a request may be refused.
 	breakpoint chan struct{}
+	// isAbandoned is set if such a request was neither answered nor refused.
+	isAbandoned bool
 	// outcome is what the client got.
 	outcome string
 

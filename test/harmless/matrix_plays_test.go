@@ -106,6 +106,8 @@ type side struct {
 	wanted []*request
 	// kept has a request from the start of a connection that must last until the end, or is nil.
 	kept *request
+	// isStuck is set once a request of the session has timed out. Further ones would only make the run slow.
+	isStuck bool
 }
 
 func (m *matrix) play(t *testing.T, s setting, pairs []pair) {
@@ -230,7 +232,8 @@ func (s *side) open(failsOver bool) session {
 // reopen replaces the session, so that the next request is the first on its connection.
 func (s *side) reopen() {
 	s.closeSession()
-	s.session, s.kept = s.open(s.play.scene.failsOver), nil
+	s.session = s.open(s.play.scene.failsOver)
+	s.kept, s.isStuck = nil, false
 }
 
 func (s *side) closeSession() {
@@ -278,9 +281,14 @@ func (s *side) send(requests ...*request) {
 	ctx, cancel := context.WithTimeout(s.play.t.Context(), requestTimeout)
 	defer cancel()
 	s.session.send(ctx, requests...)
+	s.isStuck = ctx.Err() != nil
 }
 
-func (s *side) sendBurst() { s.send(s.newStrangers(burstSize)...) }
+func (s *side) sendBurst() {
+	if !s.isStuck {
+		s.send(s.newStrangers(burstSize)...)
+	}
+}
 
 func (s *side) sendInOrder(requests ...*request) {
 	if s.session.sendInOrder == nil {

@@ -3,6 +3,7 @@
 package harmless
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -21,6 +22,8 @@ const (
 	mixedBursts = 2
 	// heldRequests wait at the breakpoint. With crowdSize strangers they exceed maxStreams, so that the client must queue some.
 	heldRequests, crowdSize = 60, 50
+	// maxCrowds bounds the sides that do so at the same time, so that no request times out for lack of CPU.
+	maxCrowds = 24
 	// breakpointTime is how long the developer looks at them, at least.
 	breakpointTime = 2 * time.Second
 )
@@ -45,7 +48,7 @@ var scenes = map[string]scene{
 	},
 	"breakpoint": {
 		act:   (*play).stopAtBreakpoint,
-		suits: func(command string, c clientKind) bool { return command == "intercept" && c.sharesConnection() },
+		suits: func(command string, c clientKind) bool { return command == "intercept" && c.multiplexes() },
 	},
 	"frozen": {act: (*play).freezeServers, suits: func(_ string, c clientKind) bool { return c.isProxy() }, failsOver: true},
 	"down":   {act: (*play).restartServers, suits: suitsAll, failsOver: true},
@@ -98,34 +101,52 @@ func (s *side) sendWantedAside() {
 // stopAtBreakpoint holds many of the owner's requests on the laptop, while strangers fill the rest of their connection.
 func (p *play) stopAtBreakpoint() {
 	p.each(active, (*side).beginWithStranger)
+	turns := make(chan struct{}, maxCrowds)
 	p.each(atBreakpoint, func(s *side) {
-		breakpoint := make(chan struct{})
-		var held sync.WaitGroup
-		defer held.Wait()
-		defer close(breakpoint)
-		var owners []*request
-		var ended atomic.Int64
-		for range heldRequests {
-			r := s.newOwner()
-			r.breakpoint, owners = breakpoint, append(owners, r)
-			held.Go(func() {
-				s.session.send(harness.Deadline(p.t, 3*requestTimeout), r)
-				ended.Add(1)
-			})
-		}
-		// The cell reports it if too few have arrived.
-		_ = wait.Poll(harness.Deadline(p.t, requestTimeout), func() error {
-			if countRuns(owners, onLaptop)+int(ended.Load()) < heldRequests {
-				return errors.New("requests are on their way")
-			}
-			return nil
-		})
+		turns <- struct{}{}
+		defer func() { <-turns }()
+		release := s.holdRequests()
+		defer release()
 		start := time.Now()
 		s.send(s.newStrangers(crowdSize)...)
-		for time.Since(start) < breakpointTime && !s.isControl {
+		if !s.isControl && !s.isStuck {
+			time.Sleep(breakpointTime - time.Since(start)) // the fault itself
 			s.send(s.newStrangers(crowdSize)...)
 		}
 	})
+}
+
+// holdRequests returns once the owner's requests wait on the laptop or have ended. release waits for their end.
+func (s *side) holdRequests() (release func()) {
+	ctx, cancel := context.WithCancel(s.play.t.Context())
+	breakpoint := make(chan struct{})
+	var owners []*request
+	var wg sync.WaitGroup
+	var ended atomic.Int64
+	for range heldRequests {
+		r := s.newOwner()
+		r.breakpoint = breakpoint
+		owners = append(owners, r)
+		wg.Go(func() {
+			s.session.send(ctx, r)
+			r.isAbandoned = ctx.Err() != nil
+			ended.Add(1)
+		})
+	}
+	// The cell reports it if none has arrived.
+	_ = wait.Poll(harness.Deadline(s.play.t, requestTimeout), func() error {
+		if countRuns(owners, onLaptop)+int(ended.Load()) < heldRequests {
+			return errors.New("requests are on their way")
+		}
+		return nil
+	})
+	return func() {
+		defer cancel()
+		defer time.AfterFunc(requestTimeout, cancel).Stop()
+		close(breakpoint)
+		wg.Wait()
+		s.isStuck = s.isStuck || ctx.Err() != nil
+	}
 }
 
 func countRuns(requests []*request, place string) (n int) {

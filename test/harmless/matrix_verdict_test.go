@@ -105,11 +105,14 @@ func (s *side) findFaults() map[fault]finding {
 func (s *side) findHarm(r *request) string {
 	runs, body := r.listRuns(), r.body()
 	mayDivert := r.key != "" && s.play.setting.command == "intercept" && !s.isControl
+	// The owner pays: the router may refuse a request that waits on the laptop, which a retry policy then sends there again.
+	mayRefuse := mayDivert && r.breakpoint != nil && !r.isAbandoned && !r.hasRun(inPod)
+	mayRepeat := mayRefuse && s.pair.client.library == withRetries
 	switch {
-	case len(runs) > 1:
+	case len(runs) > 1 && !mayRepeat:
 		return "was repeated"
-	case r.breakpoint != nil && mayDivert && !strings.HasPrefix(r.outcome, answered):
-		return "" // the owner pays
+	case mayRefuse && !strings.HasPrefix(r.outcome, answered):
+		return ""
 	case strings.HasPrefix(r.outcome, failed) && len(runs) == 0:
 		return "was lost"
 	case strings.HasPrefix(r.outcome, failed):
@@ -142,5 +145,9 @@ func (r *request) String() string {
 	for _, run := range r.listRuns() {
 		runs = append(runs, fmt.Sprintf("%s, from %v: %.48s", run.place, run.peer, run.content))
 	}
-	return fmt.Sprintf("%s: the client got %.200q, and the servers logged %q", r.id, strings.ReplaceAll(r.outcome, r.body(), "with its body"), runs)
+	outcome := r.outcome
+	if body, ok := strings.CutPrefix(outcome, answered); ok {
+		outcome = fmt.Sprintf("%d bytes for %d, beginning with %.12s", len(body), len(r.body()), body)
+	}
+	return fmt.Sprintf("%s: the client got %.200q, and the servers logged %q", r.id, outcome, runs)
 }

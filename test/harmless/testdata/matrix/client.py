@@ -3,6 +3,7 @@
 It is a driver of the matrix, with HTTPX and grpcio; see matrix_drivers_test.go.
 """
 import asyncio
+import contextlib
 import sys
 
 import grpc
@@ -19,9 +20,12 @@ class HTTPSession:
             limits=httpx.Limits(keepalive_expiry=None),
         )
         self.close = self.client.aclose
+        # In HTTP/2, HTTPX can leave a response unread while another stream waits for its own.
+        self.turn = asyncio.Lock() if http2 else contextlib.nullcontext()
 
     async def call(self, target, headers, body):
-        response = await self.client.post(target, headers=headers, content=body)
+        async with self.turn:
+            response = await self.client.post(target, headers=headers, content=body)
         return f"answered {response.text}" if response.status_code == 200 else f"status {response.status_code}"
 
 
