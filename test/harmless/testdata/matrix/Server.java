@@ -52,6 +52,9 @@ public final class Server extends HttpServlet {
     var http2 = new Http2Protocol();
     http2.setMaxConcurrentStreams(MAX_STREAMS);
     http2.setKeepAliveTimeout(-1);
+    // Tomcat can take the small frames of HAProxy for an attack, and close the connection.
+    http2.setOverheadDataThreshold(0);
+    http2.setOverheadWindowUpdateThreshold(0);
     var connector = new Connector();
     connector.setPort(port);
     connector.setProperty("keepAliveTimeout", "-1");
