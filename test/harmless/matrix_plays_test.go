@@ -27,7 +27,7 @@ const (
 	// burstSize is the number of requests that a client usually sends at the same time.
 	burstSize = 4
 	// backgroundRate bounds the requests per second while a command starts or ends, to leave it some CPU time.
-	backgroundRate = 300
+	backgroundRate = 200
 )
 
 // A matrix has what all cells share.

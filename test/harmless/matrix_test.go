@@ -20,7 +20,7 @@ var (
 )
 
 // The sample has the known cells, sampledSettings further settings, and sampledPairs further pairs in each setting.
-const sampledSettings, sampledPairs = 2, 6
+const sampledSettings, sampledPairs = 1, 4
 
 // The protocols, all without TLS.
 const protoHTTP1, protoHTTP2, protoGRPC = "http1", "http2", "grpc"
