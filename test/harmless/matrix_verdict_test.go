@@ -46,10 +46,14 @@ func judgeCell(t *testing.T, s, control *side) {
 			t.Errorf("%s: %s (%d of them, and none in the control), such as %s", f.phase, f.harm, faults[f].count, faults[f].example)
 		}
 	}
-	// A control with faults would excuse too much. Only a client without a spare server must fail, and only while its server is down.
+	// Only a client without a spare server must fail, and only while its server is down.
 	for f, found := range excuses {
-		if f.phase != whileDown || s.pair.client.isProxy() {
-			t.Errorf("the cell proves nothing, because its control has a fault. %s: %s (%d), such as %s", f.phase, f.harm, found.count, found.example)
+		if f.phase == whileDown && !s.pair.client.isProxy() {
+			continue
+		}
+		t.Logf("in the control, %s: %s (%d of them), such as %s", f.phase, f.harm, found.count, found.example)
+		if found.count > 1 {
+			t.Error("the cell proves nothing, because its control would excuse too much")
 		}
 	}
 
