@@ -25,7 +25,6 @@ var missedCauses = map[string]string{
 	"node_stalled":   "the node was not responding",
 	"agent_starting": "a pod was being set up for the intercept",
 	"unconfirmed":    "this client was unreachable; what had been sent may have run here, so the application did not get it",
-	"backlog_full":   "the application's backlog was full",
 	"overloaded":     "it was overloaded",
 	"head_limit":     "the headers were too large, too slow or too malformed for the filter",
 	"copy_dropped":   "it had no memory to spare, or the local process was unreachable or too slow",

@@ -20,7 +20,7 @@ func TestExistingConnections(t *testing.T) {
 		wantConnBackend(t, conn, harness.App)
 	}
 	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
-	const want = "2 existing connections: taken over when needed"
+	const want = "2 existing connections: taken over when needed, if HTTP/1"
 	if got := i.Events("active", 0)[0].Message; !strings.Contains(got, want) {
 		t.Errorf("active message = %q, want it to contain %q", got, want)
 	}

@@ -22,7 +22,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
@@ -42,14 +41,18 @@ func startPooledApp(t *testing.T, c *harness.Cluster) (web *reusingCaller, rpc *
 // A rigidCaller has one HTTP/2 connection, and no retry. It notices a GOAWAY at its next call.
 type rigidCaller struct {
 	net.Conn
-	h2 *http2.ClientConn
+	h2 *http.ClientConn
 }
 
 func openRigid(t *testing.T, to *harness.Downstream) *rigidCaller {
 	conn, err := to.Dial(t.Context())
 	requireNoError(t, err)
 	t.Cleanup(func() { conn.Close() })
-	h2, err := new(http2.Transport).NewClientConn(conn)
+	transport := &http.Transport{
+		Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+	}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	h2, err := transport.NewClientConn(t.Context(), "http", "app:80")
 	requireNoError(t, err)
 	c := &rigidCaller{conn, h2}
 	requireNoError(t, c.call())

@@ -187,5 +187,5 @@ func TestBusyHTTP2CallerOutlastsUpgrade(t *testing.T) {
 	awaitEventText(t, start("after"), "warning", "1 older HTTP/2 connection")
 	stop()
 	watch.Body.Close()
-	wait.Until(t, "the quiet caller is asked to reconnect", func() bool { return !caller.h2.CanTakeNewRequest() })
+	wait.Until(t, "the quiet caller is asked to reconnect", func() bool { return caller.h2.Available() == 0 })
 }

@@ -37,7 +37,11 @@ func (sp *splicer) isInterruptedLocked() bool {
 
 // holdBack waits until the client has a carrier, because only data that was never sent is certain to be free
 // for another server. If the stream is interrupted instead, it keeps p and returns true.
-func (sp *splicer) holdBack(p []byte) bool {
+// It does nothing unless the stream has a Keeper, or p is retained.
+func (sp *splicer) holdBack(p []byte, isRetained bool) bool {
+	if sp.keeper == nil && !isRetained {
+		return false
+	}
 	st := sp.stream
 	st.mux.mu.Lock()
 	defer st.mux.mu.Unlock()

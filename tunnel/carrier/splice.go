@@ -144,7 +144,7 @@ func (sp *splicer) copyToStream() error {
 		if retain {
 			retain = sp.retainEarly(p)
 		}
-		if (retain || sp.keeper != nil) && sp.holdBack(p) {
+		if sp.holdBack(p, retain) {
 			buffers.put(buf)
 			return errAbsent
 		}

@@ -11,7 +11,9 @@ import (
 )
 
 // The filter of a TCP socket sees the TCP header, which has these offsets.
-const sourcePortOffset, ackOffset = 0, 8
+const sourcePortOffset, portOffset, ackOffset, flagsOffset = 0, 2, 8, 13
+
+const ackFlag = 0x10
 
 // dropIf returns instructions that drop a segment if a field of the given size has a value.
 func dropIf(size uint16, offset, value uint32) []unix.SockFilter {
@@ -30,6 +32,26 @@ func Ignore(ln net.Listener, ack uint32) error {
 		return nil
 	}
 	return attachFilter(socket, dropIf(unix.BPF_W, ackOffset, ack))
+}
+
+// Mute makes ln drop the attempts to connect to the given ports, as a full backlog does. It replaces the effect
+// of an earlier call and of Ignore, and does nothing if ln is not a socket.
+func Mute(ln net.Listener, ports []uint16) error {
+	socket, ok := ln.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	var rules []unix.SockFilter
+	for _, port := range ports {
+		rules = append(rules,
+			unix.SockFilter{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: portOffset},
+			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: uint32(port), Jf: 3},
+			unix.SockFilter{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flagsOffset},
+			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: ackFlag, Jt: 1},
+			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 0},
+		)
+	}
+	return attachFilter(socket, rules)
 }
 
 func refusePortZero(ln *net.TCPListener) error { return attachFilter(ln, nil) }

@@ -40,7 +40,7 @@ func (d *driver) handleExisting(r *routeState) string {
 		return ""
 	}
 	count, err := d.countExisting(rule)
-	action := "taken over when needed"
+	action := "taken over when needed, if HTTP/1"
 	if r.Replace { // they would hang
 		action = "closed"
 		d.start(func(ctx context.Context) { d.resetExisting(ctx, to, rule) })

@@ -15,7 +15,7 @@ import (
 func TestExistingConnections(t *testing.T) {
 	t.Parallel()
 	for replace, want := range map[bool]string{
-		false: "1 existing connection: taken over when needed",
+		false: "1 existing connection: taken over when needed, if HTTP/1",
 		true:  "1 existing connection: closed",
 	} {
 		t.Run(want, func(t *testing.T) {

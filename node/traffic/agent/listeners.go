@@ -14,7 +14,7 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// unheardInterval is how often a port is checked while its application accepts nothing.
+// unheardInterval is how often a port is checked while its application does not listen.
 const unheardInterval = 25 * time.Millisecond
 
 // A listenerWatch tells at once when a listener of the pod closes, or its backlog may be full. A load balancer
@@ -72,16 +72,22 @@ func (d *driver) stopWatchingListeners() {
 }
 
 func (d *driver) findCountInterval() time.Duration {
+	interval := countInterval
 	for _, state := range d.ports {
-		if state.unheard {
-			return unheardInterval
+		if d.isFull(state) && time.Since(state.fullSince) < stallTime {
+			return fullInterval
+		}
+		if state.unheard || d.isFull(state) {
+			interval = unheardInterval
 		}
 	}
-	return countInterval
+	return interval
 }
 
-// haveListenersChanged reports whether some port is armed at other addresses than it should be.
+// haveListenersChanged reports whether some port is armed at other addresses than it should be. It also acts
+// on the backlogs, which it reads in passing.
 func (d *driver) haveListenersChanged() bool {
+	defer d.muteFull()
 	for port, state := range d.ports {
 		if d.followsListeners(state.mode) && !state.has(state.mode, d.findKeys(port, state.mode)) {
 			return true
@@ -103,13 +109,7 @@ func (d *driver) findKeys(port forward.Port, mode portMode) []steal.Key {
 	if state := d.ports[port]; err != nil && state != nil && state.mode == mode && !state.unheard {
 		return state.keys // the next poll tries again
 	}
-	if len(listeners) > 0 {
-		tightest := slices.MinFunc(listeners, func(a, b sockdiag.Socket) int { return a.Room() - b.Room() })
-		d.pod.Dials.SetRoom(port.Number, tightest.Room())
-		if tightest.Room() == 0 {
-			return nil // callers meet the full backlog themselves
-		}
-	}
+	d.noteBacklog(port, listeners)
 	return narrowKeys(all, listeners)
 }
 
@@ -148,7 +148,7 @@ func narrowKeys(keys []steal.Key, listeners []sockdiag.Socket) (narrowed []steal
 	return slices.Compact(narrowed)
 }
 
-// warnUnheard tells the owner of a filter that its port accepts no callers.
+// warnUnheard tells the owner of a filter that its port refuses all callers.
 func (d *driver) warnUnheard(r *routeState) {
 	if !d.ports[r.Port].isUnheard() {
 		return
@@ -156,11 +156,8 @@ func (d *driver) warnUnheard(r *routeState) {
 	w := forward.Warning{
 		Message: fmt.Sprintf("a pod's application does not listen on port %d, so the pod refuses your requests too", r.Port.Number),
 	}
-	if d.ports[r.Port].full {
-		w.Message = fmt.Sprintf("a pod's application has a full backlog on port %d, so your new connections wait for it too", r.Port.Number)
-	}
 	if r.Transport == forward.Carrier { // Telepresence has no such flag
-		w.Hint = "they reach you again once it accepts connections; to stand in for it, start again with --all"
+		w.Hint = "they reach you again once it listens; to stand in for it, start again with --all"
 	}
 	d.pod.Warn(r.Target, w)
 }

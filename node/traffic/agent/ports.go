@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -22,7 +23,7 @@ const (
 	bypassed
 	// shed ports are like bypassed ports, but only because the pod is overloaded.
 	shed
-	// shared ports are stolen at the addresses where the application accepts connections.
+	// shared ports are stolen at the addresses where the application listens. Elsewhere they refuse.
 	shared
 	// armed ports are stolen.
 	armed
@@ -33,9 +34,10 @@ type portState struct {
 	mode portMode
 	// keys are those of the port that the backend has.
 	keys []steal.Key
-	// unheard is set if the mode is shared, and the application accepts no connection. The keys are then bypassed.
-	// full is set if the cause is a full backlog, and not the lack of a listener.
-	unheard, full bool
+	// unheard is set if the mode is shared, and the application does not listen. The keys are then bypassed.
+	unheard bool
+	// fullSince is set while the mode is shared, and the application's backlog is full.
+	fullSince time.Time
 	// passed is the backend's counter at the last reading.
 	passed uint32
 }
@@ -44,7 +46,7 @@ func (m portMode) steals() bool { return m >= shared }
 
 func (s *portState) isArmed() bool { return s != nil && s.mode.steals() }
 
-// isUnheard reports whether the port is left to an application that accepts no connection.
+// isUnheard reports whether the port refuses all callers, as the application does not listen.
 func (s *portState) isUnheard() bool { return s != nil && s.unheard }
 
 // has reports whether the port has the given mode, and exactly these keys are armed.
@@ -196,6 +198,7 @@ func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[
 		}
 	}
 	d.watchListeners()
+	d.muteFull()
 	return failed
 }
 
@@ -222,11 +225,7 @@ func (d *driver) armPort(port forward.Port, mode portMode, watchErr error) error
 		d.cfg.Metrics.armed.Inc()
 		d.cfg.Logger.Info("port armed", "port", port)
 	}
-	state.mode, state.unheard, state.full = mode, unheard, false
-	if unheard {
-		listeners, _ := d.listListeners(port) // only the wording of reports depends on it
-		state.full = len(listeners) > 0
-	}
+	state.mode, state.unheard = mode, unheard
 	// An application that has begun to listen may have connections already.
 	if m := d.movers[port]; m != nil {
 		signal(m.rescan)
@@ -251,7 +250,7 @@ func (d *driver) releasePort(port forward.Port, mode portMode) {
 		d.cfg.Metrics.armed.Dec()
 		d.cfg.Logger.Info("port disarmed", "port", port)
 	}
-	state.mode, state.unheard, state.full = mode, false, false
+	state.mode, state.unheard = mode, false
 	if mode == disarmed {
 		delete(d.ports, port)
 	}
@@ -303,9 +302,7 @@ func (d *driver) reportPassed(port forward.Port, count uint64) {
 	case shed:
 		cause = forward.BypassOverloaded
 	}
-	if d.ports[port].full {
-		cause, count = forward.BypassBacklogFull, 0 // the count includes the attempts that the kernel has dropped
-	} else if d.ports[port].unheard {
+	if d.ports[port].unheard {
 		if len(d.findKeys(port, shared)) == 0 {
 			return // they were refused
 		}

@@ -97,7 +97,8 @@ func (d *driver) nameIdle(port forward.Port, c *capture, n namer) {
 // addUnlisted gives the asker the other HTTP/2 connections that the capture cannot read. This process
 // has their sockets if it routes the port, and the application if packets were dropped.
 func (d *driver) addUnlisted(c *capture) {
-	unlisted := slices.DeleteFunc(slices.Clone(c.reader.ListUnread()), func(u tap.UnreadConn) bool { return !u.IsHTTP2 || c.added[u.Caller] })
+	isSettled := func(u tap.UnreadConn) bool { return !u.IsHTTP2 || c.added[u.Caller] }
+	unlisted := slices.DeleteFunc(slices.Clone(c.reader.ListUnread()), isSettled)
 	if len(unlisted) == 0 {
 		return
 	}

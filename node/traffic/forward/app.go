@@ -140,6 +140,9 @@ func (f *Forwarder) adopt(ctx context.Context, pod *Pod, conn steal.ExistingConn
 		pod.moving.Lock()
 		defer pod.moving.Unlock()
 		in.conn, err = hold.Move(pod.Backend.Listener())
+		if pod.muted != nil && len(*pod.muted) > 0 {
+			pod.applyMuted()
+		}
 		return err
 	})
 	if err != nil {

@@ -11,6 +11,11 @@ var overlapped = Warning{
 	Hint:    "a key comes before headers, and headers before routes; trivet list shows the other intercepts",
 }
 
+var crowded = Warning{
+	Message: "intercepted requests of this port got status 503, because they were taking the streams of an HTTP/2 connection from others",
+	Hint:    "keep fewer requests open at once, or spread them over more connections",
+}
+
 // matchFilters returns the first filter that takes req, or nil. It tells the owners of the other
 // filters that match.
 func (r *requestRouter) matchFilters(filters []*ruleRoute, req *http1.Request) (taker *ruleRoute) {

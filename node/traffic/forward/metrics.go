@@ -150,7 +150,7 @@ func (m *metrics) registerHTTP(auto promauto.Factory) {
 	}, []string{"kind"})
 	for _, e := range []httproute.Event{
 		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow, httproute.PassedUnparsed,
-		httproute.BadRequest, httproute.BadGateway, httproute.Overloaded,
+		httproute.BadRequest, httproute.BadGateway, httproute.Overloaded, httproute.Crowded,
 	} {
 		m.httpEvents.WithLabelValues(string(e))
 	}

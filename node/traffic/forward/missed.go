@@ -25,7 +25,6 @@ const (
 	BypassOverloaded                = BypassCause(reasonOverloaded)
 	BypassNodeStalled   BypassCause = "node_stalled"
 	BypassAgentStarting BypassCause = "agent_starting"
-	BypassBacklogFull   BypassCause = "backlog_full"
 	BypassNotMoved      BypassCause = "not_moved"
 )
 

@@ -7,10 +7,12 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/sys/sockutil"
 	"trivet/node/nodehealth"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
@@ -69,6 +71,8 @@ type Pod struct {
 	idleTimeouts sync.Map
 	// moving is held while a connection is taken from the application, which uses the listener.
 	moving sync.Mutex
+	// muted is nil until the first call of Mute. It is guarded by moving, because the listener has one filter.
+	muted *[]uint16
 	// yielded is set once the next process owns the armed ports.
 	yielded atomic.Bool
 	// loops tracks the accept and receive loops.
@@ -101,6 +105,27 @@ func (f *Forwarder) Yield(pod *Pod) error {
 	pod.Routes.retire()
 	f.drainBackend(pod)
 	return err
+}
+
+// Mute leaves the attempts to connect to the given sorted ports unanswered, and answers those to all others. The
+// first call also undoes what a process that has crashed has left.
+func (p *Pod) Mute(ports []uint16) {
+	p.moving.Lock()
+	defer p.moving.Unlock()
+	if p.muted == nil || !slices.Equal(*p.muted, ports) {
+		p.muted = &ports
+		p.applyMuted()
+	}
+}
+
+func (p *Pod) applyMuted() {
+	if p.yielded.Load() {
+		return // the listener is the next process's
+	}
+	if err := sockutil.Mute(p.Backend.Listener(), *p.muted); err != nil {
+		p.Logger.Warn("failed to set the listener's filter; retrying", "err", err)
+		p.muted = nil
+	}
 }
 
 // Acquire adds a reference. It returns false if the backend is already closed.

@@ -174,6 +174,10 @@ func (r *requestRouter) Observe(e httproute.Event) {
 		r.observeSpliced(usesTLS)
 	case httproute.PassedOther:
 		r.observeSpliced(NotHTTP)
+	case httproute.Crowded:
+		for _, rr := range r.pod.Routes.rulesOf(r.port()).filters {
+			r.pod.Warn(rr.Target, crowded)
+		}
 	case httproute.PassedUnparsed:
 		r.observeUnread("requests that are malformed or follow a malformed message on their connection")
 	case httproute.PassedLong:

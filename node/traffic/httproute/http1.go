@@ -76,6 +76,8 @@ type http1Conn struct {
 	responding, closing bool
 	// final is set once either side has announced that the default destination will close.
 	final bool
+	// shared is set once a request has not been diverted.
+	shared bool
 	// idleCloses is set once the connection must close whenever it becomes idle.
 	idleCloses bool
 	// ending is set once, by endLocked.
@@ -247,7 +249,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *ba
 	}
 	req := &c.req
 	c.pending = append(c.pending, newExchange(req, d.Diverted))
-	c.current.diverted = d.Diverted
+	c.current.diverted, c.shared = d.Diverted, c.shared || !d.Diverted
 	c.admitting, c.uploading = false, true
 	// Buffered bytes beyond this request's body belong to the next request.
 	c.backlog = req.BodyLength >= 0 && int64(len(c.in.Buffered())-len(req.Raw)) > req.BodyLength

@@ -161,8 +161,8 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	case resp.Status == http.StatusSwitchingProtocols, ex.connect && resp.Status/100 == 2:
 		// The following bytes are no longer HTTP.
 		length, end = 0, endSplice
-	case b.diverted && resp.Close && !ex.close && length != http1.UntilClose && c.isNextWaitingLocked():
-		// The next request may be a stranger's, so only the connection to the destination ends.
+	case b.diverted && resp.Close && !ex.close && length != http1.UntilClose && (c.shared || c.isNextWaitingLocked()):
+		// Others use the caller's connection too, so only the connection to the destination ends.
 		connection, b.spent = "keep-alive", true
 	case length == http1.UntilClose, (resp.Close || ex.close) && b.diverted:
 		// The close of a diverted backend is not mirrored, so the router closes by itself.

@@ -453,11 +453,11 @@ func TestConnectionsBehindTheRouterOutlastAPause(t *testing.T) {
 
 func TestDevelopersCloseSparesTheNextRequest(t *testing.T) {
 	f, caller, app := start(t)
-	caller.send(marked + get)
+	caller.send(marked)
 	dev := f.accept(f.dev, marked)
 	dev.send("HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\ndev")
 	dev.Close()
 	caller.expect("HTTP/1.0 200 OK\r\nContent-Length: 3\r\nConnection: keep-alive\r\n\r\ndev")
-	app.expect(get)
+	caller.pass(app, get)
 	app.pass(caller, ok)
 }

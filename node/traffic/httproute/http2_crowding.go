@@ -11,6 +11,9 @@ import (
 // streams is checked for slow ones every crowdingInterval.
 const slowAge, crowdingInterval = time.Second, 100 * time.Millisecond
 
+// briefDuration is how long diverted streams may take if other requests are to queue behind them.
+const briefDuration = 250 * time.Millisecond
+
 // divertedShare returns how many of the streams that the application allows may be slow diverted ones. The rest
 // is for the caller's other requests, which a breakpoint must not keep waiting in the caller's queue.
 func (c *http2Conn) divertedShare() int {
@@ -37,10 +40,16 @@ func (c *http2Conn) listSlow() (slow []*stream) {
 	return slow
 }
 
-// isCrowded reports whether slow streams have used up the share, so that a further one is best not begun.
+// isCrowded reports whether a further diverted stream is best not begun: if slow streams have used up the
+// share, or if others are about to queue behind streams that take their time.
 func (c *http2Conn) isCrowded() bool {
 	share := max(c.divertedShare(), 1)
-	return len(c.streams) >= share && len(c.listSlow()) >= share
+	if len(c.streams) < share || !c.router.IsApplication(c.router.Default()) {
+		return false
+	}
+	free := c.app.maxStreams - len(c.streams) - len(c.appStreams)
+	delaysOthers := c.shared && free <= c.app.maxStreams/4 && c.lastDuration >= briefDuration
+	return delaysOthers || len(c.listSlow()) >= share
 }
 
 // watchCrowdingLocked refuses the slow streams beyond the share, for as long as there can be any.
@@ -53,7 +62,7 @@ func (c *http2Conn) watchCrowdingLocked() {
 		c.isWatched = false
 		slow := c.listSlow()
 		for _, s := range slow[min(c.divertedShare(), len(slow)):] {
-			c.refuseLocked(s)
+			c.refuseLocked(s, Crowded)
 		}
 	})
 }

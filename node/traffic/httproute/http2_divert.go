@@ -39,6 +39,8 @@ type diversions struct {
 	queued       int
 	// explainsPing is set if the caller has got a diverted response since its last ping.
 	explainsPing bool
+	// lastDuration is how long the latest stream that has ended was with its destination.
+	lastDuration time.Duration
 	// isWatched is set while a timer is due to look for crowding.
 	isWatched bool
 
@@ -133,8 +135,12 @@ func (c *http2Conn) divertLocked(f *frame, d Decision) {
 	s.request.ended = f.EndsStream()
 	isCrowded := c.isCrowded()
 	c.streams[s.id] = s
-	if isCrowded || len(c.streams) > maxDivertedStreams || c.memoryLevel() == MemoryExhausted {
-		c.refuseLocked(s)
+	if isCrowded {
+		c.refuseLocked(s, Crowded)
+		return
+	}
+	if len(c.streams) > maxDivertedStreams || c.memoryLevel() == MemoryExhausted {
+		c.refuseLocked(s, Overloaded)
 		return
 	}
 	s.link = c.linkLocked(d)
@@ -215,12 +221,12 @@ func (c *http2Conn) discardLocked(f *flow) {
 // limitQueuedLocked ends s, which has just queued a frame, if that was one too many.
 func (c *http2Conn) limitQueuedLocked(s *stream) {
 	if c.queued > maxQueued || (c.queued > maxUnsent && c.memoryLevel() == MemoryExhausted) {
-		c.refuseLocked(s)
+		c.refuseLocked(s, Overloaded)
 	}
 }
 
-func (c *http2Conn) refuseLocked(s *stream) {
-	c.router.Observe(Overloaded)
+func (c *http2Conn) refuseLocked(s *stream, cause Event) {
+	c.router.Observe(cause)
 	c.failLocked(s, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
 }
 
@@ -272,7 +278,7 @@ func (c *http2Conn) detachLocked(s *stream, code http2.ErrCode) {
 func (c *http2Conn) releaseLocked(s *stream) {
 	l := s.link
 	c.discardLocked(&s.request)
-	s.link = nil
+	s.link, c.lastDuration = nil, time.Since(s.opened)
 	l.streams--
 	if s.started {
 		l.started--

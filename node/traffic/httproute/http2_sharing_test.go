@@ -49,7 +49,9 @@ func TestLateSettingsChangeOnlyWhatMayChange(t *testing.T) {
 }
 
 func TestOwnersExcessIsRefused(t *testing.T) {
-	c := startMixed(t, http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 4})
+	c := startMixed(t, http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 5})
+	c.server.sendHeaders(1, true, ":status", "200")
+	c.client.expectStatus(1, "200")
 	for _, id := range []uint32{5, 7} {
 		c.client.post(id, "x-dev", "body")
 		c.laptop.expectData(id, "body")
@@ -67,6 +69,24 @@ func TestOwnersExcessIsRefused(t *testing.T) {
 	}
 	c.client.post(13, "x-dev", "served")
 	c.laptop.expectData(13, "served")
+}
+
+func TestSlowLaptopLeavesStreamsFree(t *testing.T) {
+	c := startMixed(t, http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 4})
+	time.Sleep(briefDuration) // the laptop's work
+	c.laptop.sendHeaders(3, true, ":status", "200")
+	c.client.expectStatus(3, "200")
+	for _, id := range []uint32{5, 7, 9} {
+		c.client.post(id, "x-dev", "body")
+	}
+	c.client.expectStatus(9, "503")
+	c.wantEvent(Crowded)
+	c.laptop.expectData(5, "body")
+	c.laptop.expectData(7, "body")
+	c.laptop.sendHeaders(7, true, ":status", "200")
+	c.client.expectStatus(7, "200")
+	c.client.post(11, "x-dev", "next")
+	c.laptop.expectData(11, "next")
 }
 
 func TestOwnersOwnConnectionKeepsOneStreamFree(t *testing.T) {

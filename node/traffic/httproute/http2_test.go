@@ -92,7 +92,7 @@ func post(ctx context.Context, cc *http.ClientConn, header string, body io.Reade
 func TestGRPC(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	serveGRPC(t, f.app, "app", grpc.MaxConcurrentStreams(16))
+	serveGRPC(t, f.app, "app", grpc.MaxConcurrentStreams(64))
 	serveGRPC(t, f.dev, "dev", grpc.MaxConcurrentStreams(2))
 	client := dialGRPC(t, f.front)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*testTimeout)

@@ -63,8 +63,10 @@ const (
 	BadRequest Event = "bad_request"
 	// BadGateway reports a request that its destination did not answer.
 	BadGateway Event = "bad_gateway"
-	// Overloaded reports a diverted HTTP/2 request that is refused, to leave memory or streams for others.
+	// Overloaded reports a diverted HTTP/2 request that is refused to bound the memory of its connection.
 	Overloaded Event = "overloaded"
+	// Crowded reports one that is refused to leave streams for the caller's other requests.
+	Crowded Event = "crowded"
 )
 
 // Options tell [Serve] when to end a connection. The zero value sets

@@ -14,10 +14,10 @@ import (
 const (
 	// minAppWindow and maxAppWindow bound the bytes that a connection to the application may have in flight. It
 	// crosses only the loopback device, so a small window is fast enough.
-	minAppWindow, maxAppWindow = 8 << 10, 256 << 10
-	// appSegmentSize replaces the 64 KiB of that device, in bytes. The kernel counts it as 4 KiB, as it does a
-	// segment of Ethernet.
-	appSegmentSize = 3000
+	minAppWindow, maxAppWindow = 32 << 10, 256 << 10
+	// appSegmentSize replaces the 64 KiB of that device, in bytes. The kernel counts a segment as the next
+	// power of two, after adding some hundred bytes.
+	appSegmentSize = 7000
 )
 
 // callerKey is the context key of the connection on whose behalf a [DialQueue] dials.
@@ -36,10 +36,10 @@ func LimitBuffers(ctx context.Context, app syscall.RawConn) {
 			return err
 		}
 		window := min(max(int(info.Snd_wnd), minAppWindow), maxAppWindow)
-		_ = unix.SetsockoptInt(caller, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, window/2)
+		_ = unix.SetsockoptInt(caller, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, window/4)
 		return app.Control(func(fd uintptr) {
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, appSegmentSize)
-			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, window)
+			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, window/2) // which the kernel doubles
 		})
 	})
 }

@@ -17,7 +17,8 @@ func makeFrame(kind http2.FrameType, flags http2.Flags, stream uint32, payload s
 }
 
 func TestFrameBoundaryNeedsProof(t *testing.T) {
-	request, response := makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, 7, "\x82\x86\x84"), makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, 7, "\x88")
+	request := makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, 7, "\x82\x86\x84")
+	response := makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, 7, "\x88")
 	data, nested := makeFrame(http2.FrameData, 0, 7, strings.Repeat("x", 100)), makeFrame(http2.FrameData, 0, 1, response+"more")
 	// A segment is from the caller if it starts with >, and is a gap if it starts with ?.
 	for name, tc := range map[string]struct {

@@ -66,7 +66,8 @@ func TestGoAwayLandsBetweenFrames(t *testing.T) {
 		callers.Go(func() {
 			in := http2.NewFramer(nil, caller)
 			for id := uint32(1); ; {
-				_, _ = io.WriteString(caller, makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, id, "\x83\x86\x84")+makeFrame(http2.FrameData, 1, id, "{}"))
+				head := makeFrame(http2.FrameHeaders, http2.FlagHeadersEndHeaders, id, "\x83\x86\x84")
+				_, _ = io.WriteString(caller, head+makeFrame(http2.FrameData, 1, id, "{}"))
 				for id += 2; ; {
 					frame, err := in.ReadFrame()
 					data, isData := frame.(*http2.DataFrame)

@@ -83,11 +83,7 @@ func (s summarizer) Summarize(rt *session.Runtime) {
 		status.Ports = s.applyDevProxies(status.Ports)
 		lines = append(lines, describeOrigin(rt.Origin, status), s.app.Scope(suggestRequest(rt.Origin, spec, status, s.project)))
 	}
-	if runsession.OwnLog() != "" {
-		for _, i := range rt.Intercepts {
-			lines = append(lines, describeOlder(i, s.scope)...)
-		}
-	}
+	lines = append(lines, s.listOlder(rt)...)
 	links := findLinks(rt.Intercepts)
 	if links.Set != "" && s.jsonl {
 		s.show(eventView{Event: eventLink, Time: s.now().UTC(), Links: links}, "")
@@ -97,6 +93,17 @@ func (s summarizer) Summarize(rt *session.Runtime) {
 			s.Event(client.Event{Kind: eventSummary, Message: adaptToMachine(line)})
 		}
 	}
+}
+
+// listOlder names the older connections for a detached command, whose later warnings go only to its log.
+func (s summarizer) listOlder(rt *session.Runtime) (lines []string) {
+	if runsession.OwnLog() == "" {
+		return nil
+	}
+	for _, i := range rt.Intercepts {
+		lines = append(lines, describeOlder(i, s.scope)...)
+	}
+	return lines
 }
 
 // applyDevProxies returns a copy of ports, in which a local program has the address of its proxy under "trivet dev".
