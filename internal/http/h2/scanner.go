@@ -142,7 +142,8 @@ func (s *Scanner) finish() *Frame {
 		f.Payload = s.kept
 	}
 	if cap(s.kept) > keptBufferBytes {
-		s.kept = nil
+		// An idle connection must not hold the buffer, so the frame does not stay in s.
+		f, s.frame, s.kept = new(*f), Frame{}, nil
 	}
 	return f
 }

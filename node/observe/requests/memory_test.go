@@ -53,7 +53,9 @@ func TestEstimateCoversHeap(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			const connections, noise = 12, 32 << 10
+			grow(newTrace(t, Client)) // which loads what the package loads once
 			tr := newTrace(t, Client)
+			runtime.GC()
 			before := heapSize()
 			for range connections {
 				tr.event.Conn++
