@@ -35,13 +35,30 @@ const retryConfig = `{"methodConfig": [{"name": [{"service": "matrix.Echo"}], "r
 type clientKind struct{ program, library string }
 
 var clientKinds = []clientKind{
-	{"go", protoHTTP1}, {"go", protoHTTP2}, {"go", protoGRPC}, {"go", withRetries},
-	{"node", protoHTTP1}, {"node", protoHTTP2}, {"node", protoGRPC}, {"node", withRetries}, {"node", withConnect},
-	{"python", protoHTTP1}, {"python", protoHTTP2}, {"python", protoGRPC}, {"python", withRetries},
-	{"java", protoHTTP1}, {"java", protoHTTP2}, {"java", protoGRPC}, {"java", withRetries},
-	{"curl", protoHTTP1}, {"curl", protoHTTP2},
-	{"nginx", protoHTTP1}, {"nginx", protoGRPC},
-	{"haproxy", protoHTTP1}, {"haproxy", protoHTTP2}, {"haproxy", protoGRPC},
+	{"go", protoHTTP1},
+	{"go", protoHTTP2},
+	{"go", protoGRPC},
+	{"go", withRetries},
+	{"node", protoHTTP1},
+	{"node", protoHTTP2},
+	{"node", protoGRPC},
+	{"node", withRetries},
+	{"node", withConnect},
+	{"python", protoHTTP1},
+	{"python", protoHTTP2},
+	{"python", protoGRPC},
+	{"python", withRetries},
+	{"java", protoHTTP1},
+	{"java", protoHTTP2},
+	{"java", protoGRPC},
+	{"java", withRetries},
+	{"curl", protoHTTP1},
+	{"curl", protoHTTP2},
+	{"nginx", protoHTTP1},
+	{"nginx", protoGRPC},
+	{"haproxy", protoHTTP1},
+	{"haproxy", protoHTTP2},
+	{"haproxy", protoGRPC},
 }
 
 func (k clientKind) String() string { return k.program + "-" + k.library }
