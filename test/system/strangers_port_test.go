@@ -12,8 +12,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -82,6 +85,43 @@ func TestFullBacklogAcceptsNobody(t *testing.T) {
 		caller.post("/order", keyField)
 		return caller.read() == "local/order"
 	})
+}
+
+// connectAtOnce returns how many of n callers can connect to app within a load balancer's timeout.
+func connectAtOnce(t *testing.T, app *harness.Downstream, n int) int {
+	ctx, cancel := context.WithTimeout(t.Context(), 800*time.Millisecond) // the kernel repeats a SYN after a second
+	defer cancel()
+	var connected atomic.Int64
+	var callers sync.WaitGroup
+	for range n {
+		callers.Go(func() {
+			conn, err := app.Dial(ctx)
+			if err != nil {
+				return
+			}
+			t.Cleanup(func() { conn.Close() })
+			connected.Add(1)
+			_, _ = io.WriteString(conn, "POST /order HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n")
+		})
+	}
+	callers.Wait()
+	return int(connected.Load())
+}
+
+// Each caller that connects to a frozen application is a request that a load balancer cannot give to another pod.
+func TestBurstStopsAtTheBacklog(t *testing.T) {
+	const backlog, burst = 5, 60
+	t.Parallel()
+	c := harness.Start(t)
+	ln, app := listenInPod(t, c, strangersPort)
+	requireNoError(t, sockutil.WithFD(ln, func(fd int) error { return syscall.Listen(fd, backlog) }))
+	interceptByKey(t, c)
+
+	// The kernel queues one more than the backlog, and each CPU may complete one more handshake as it fills.
+	got, most := connectAtOnce(t, app, burst), backlog+2+runtime.NumCPU()
+	if got < backlog || got > most {
+		t.Errorf("%d of %d callers have connected, want %d to %d", got, burst, backlog, most)
+	}
 }
 
 // socketMemory matches the bytes that ss reports for a socket's two queues.

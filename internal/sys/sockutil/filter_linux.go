@@ -54,6 +54,16 @@ func Mute(ln net.Listener, ports []uint16) error {
 	return attachFilter(socket, rules)
 }
 
+// SetBacklog makes the kernel queue at most n connections for ln. It does nothing if ln is not a socket.
+func SetBacklog(ln net.Listener, n int) error {
+	socket, ok := ln.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	// The kernel queues one more than it is told.
+	return os.NewSyscallError("listen", WithFD(socket, func(fd int) error { return unix.Listen(fd, n-1) }))
+}
+
 func refusePortZero(ln *net.TCPListener) error { return attachFilter(ln, nil) }
 
 // attachFilter makes ln drop the segments from port 0, and those that rules drop.

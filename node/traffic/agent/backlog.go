@@ -16,13 +16,18 @@ import (
 // stallTime, the application counts as stalled.
 const fullInterval, stallTime = time.Millisecond, 500 * time.Millisecond
 
-// noteBacklog records how many more connections the listeners of a port would take.
-func (d *driver) noteBacklog(port forward.Port, listeners []sockdiag.Socket) {
+// readBacklog returns the application's listeners on a port, and records how many more connections they would take.
+func (d *driver) readBacklog(port forward.Port) ([]sockdiag.Socket, error) {
+	record := d.pod.Admission.StartReading(port.Number)
+	listeners, err := d.listListeners(port)
+	if err != nil {
+		return nil, err
+	}
 	state, isFull := d.ports[port], false
 	if len(listeners) > 0 {
-		room := slices.MinFunc(listeners, func(a, b sockdiag.Socket) int { return a.Room() - b.Room() }).Room()
-		d.pod.Dials.SetRoom(port.Number, room)
-		isFull = room == 0
+		fullest := slices.MinFunc(listeners, func(a, b sockdiag.Socket) int { return a.Room() - b.Room() })
+		record(int(fullest.Backlog), fullest.Room())
+		isFull = fullest.Room() == 0
 	}
 	switch {
 	case state == nil:
@@ -31,26 +36,26 @@ func (d *driver) noteBacklog(port forward.Port, listeners []sockdiag.Socket) {
 	case state.fullSince.IsZero():
 		state.fullSince = time.Now()
 	}
+	return listeners, nil
 }
 
 func (d *driver) isFull(state *portState) bool {
 	return state != nil && d.followsListeners(state.mode) && !state.fullSince.IsZero()
 }
 
-// muteFull makes the node answer no caller of a port whose application would not. To leave the port to the
+// limitCallers makes the node answer no caller of a port whose application would not. To leave the port to the
 // application instead would also give it the owner's requests, as soon as it has room.
-func (d *driver) muteFull() {
+func (d *driver) limitCallers() {
 	if d.pod.Backend.Name() == steal.NameProxy {
 		return
 	}
-	var full []uint16
+	var limited []uint16
 	for port, state := range d.ports {
-		if d.isFull(state) {
-			full = append(full, port.Number)
+		if d.followsListeners(state.mode) && !state.unheard {
+			limited = append(limited, port.Number)
 		}
 	}
-	slices.Sort(full)
-	d.pod.Mute(full)
+	d.pod.Admission.Limit(limited)
 	for _, r := range d.portRoutes() {
 		if state := d.ports[r.Port]; d.isFull(state) && time.Since(state.fullSince) > stallTime && !r.Wiretap {
 			const text = "a pod's application has a full backlog on port %d, so your new connections wait for it too"

@@ -87,7 +87,7 @@ func (d *driver) findCountInterval() time.Duration {
 // haveListenersChanged reports whether some port is armed at other addresses than it should be. It also acts
 // on the backlogs, which it reads in passing.
 func (d *driver) haveListenersChanged() bool {
-	defer d.muteFull()
+	defer d.limitCallers()
 	for port, state := range d.ports {
 		if d.followsListeners(state.mode) && !state.has(state.mode, d.findKeys(port, state.mode)) {
 			return true
@@ -105,11 +105,10 @@ func (d *driver) findKeys(port forward.Port, mode portMode) []steal.Key {
 	case !d.followsListeners(mode):
 		return all
 	}
-	listeners, err := d.listListeners(port)
+	listeners, err := d.readBacklog(port)
 	if state := d.ports[port]; err != nil && state != nil && state.mode == mode && !state.unheard {
 		return state.keys // the next poll tries again
 	}
-	d.noteBacklog(port, listeners)
 	return narrowKeys(all, listeners)
 }
 

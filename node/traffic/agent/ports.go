@@ -198,7 +198,7 @@ func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[
 		}
 	}
 	d.watchListeners()
-	d.muteFull()
+	d.limitCallers()
 	return failed
 }
 

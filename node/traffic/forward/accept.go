@@ -137,6 +137,7 @@ func (a *acceptor) tryDispatch(ctx context.Context, conn net.Conn) (mustWait boo
 	tunnel.LimitUnsent(s.conn)
 	switch admitted := a.admit(&s); {
 	case admitted:
+		s.place = a.pod.Admission.reserve(s.dst.Port())
 		a.forwarder.enqueue(s)
 	case a.pod.Probes.IsAnswering() || a.pod.yielded.Load() || ctx.Err() != nil:
 		// The ports of a paused container stay armed, and its probes may be in the backlog.

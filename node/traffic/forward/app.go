@@ -38,6 +38,7 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		defer c.pod.spliced.Delete(c)
 	}
 	app, err := c.pod.dialApp(ctx, c.dst, c.source(), c.socket)
+	c.place.release()
 	c.releasePod()
 	if err != nil {
 		// A direct connection would have been refused too.
@@ -72,6 +73,7 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort, caller ne
 		}
 		return app, err
 	})
+	p.Admission.noteDial(dst.Port())
 	if err != nil {
 		p.Logger.Debug("failed to dial application", "address", dst, "err", err)
 		return nil, err
@@ -137,12 +139,7 @@ func (f *Forwarder) adopt(ctx context.Context, pod *Pod, conn steal.ExistingConn
 		if err := hold.Drain(ctx, takeover.Server{Dup: conn.Dup, Reset: conn.Reset, Dial: dial}); err != nil {
 			return err
 		}
-		pod.moving.Lock()
-		defer pod.moving.Unlock()
-		in.conn, err = hold.Move(pod.Backend.Listener())
-		if pod.muted != nil && len(*pod.muted) > 0 {
-			pod.applyMuted()
-		}
+		pod.Admission.lendListener(func() { in.conn, err = hold.Move(pod.Backend.Listener()) })
 		return err
 	})
 	if err != nil {

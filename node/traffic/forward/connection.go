@@ -44,6 +44,7 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 			c.pod.Release()
 		}
 	}()
+	defer c.place.release()
 	// If this process dies, the peer must see a reset and not mistake a truncated
 	// stream for a complete one.
 	tunnel.ResetOnClose(c.conn, true)

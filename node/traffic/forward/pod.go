@@ -7,12 +7,10 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/sys/sockutil"
 	"trivet/node/nodehealth"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
@@ -32,6 +30,8 @@ type inbound struct {
 	isDNS       bool
 	// probeSlot is set if the connection holds one of its pod's probeSlots.
 	probeSlot bool
+	// place is held until the connection has a destination. It is nil for a port without a limit.
+	place *reservation
 }
 
 func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }
@@ -46,6 +46,8 @@ type Pod struct {
 	Probes    *probes.Guard
 	// Dials holds the dials of the application.
 	Dials steal.DialQueue
+	// Admission limits the callers of the ports that are shared with the application.
+	Admission Admission
 	// CheckListeners gets a value when the application's listeners may have stopped accepting.
 	CheckListeners chan struct{}
 	// Logger names the pod in its records. It may be replaced before the first use of the Pod.
@@ -69,10 +71,6 @@ type Pod struct {
 	unreadableChanged chan struct{}
 	// idleTimeouts holds a *httproute.IdleTimeout for each Port that has been routed per request.
 	idleTimeouts sync.Map
-	// moving is held while a connection is taken from the application, which uses the listener.
-	moving sync.Mutex
-	// muted is nil until the first call of Mute. It is guarded by moving, because the listener has one filter.
-	muted *[]uint16
 	// yielded is set once the next process owns the armed ports.
 	yielded atomic.Bool
 	// loops tracks the accept and receive loops.
@@ -90,7 +88,7 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 		forwarder: f, probeSlots: make(chan struct{}, maxProbeSlots), overloadSeen: make(chan struct{}, 1),
 		unreadableChanged: make(chan struct{}, 1), CheckListeners: make(chan struct{}, 1),
 	}
-	p.Dials.OnFilling = func() { signal(p.CheckListeners) }
+	p.Admission = Admission{pod: p, ports: map[uint16]*appBacklog{}}
 	p.health = f.cfg.Health.WatchPod(func() { signal(p.overloadSeen) })
 	return p
 }
@@ -98,34 +96,14 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 // Yield stops accepting traffic for pod without disarming it, so that the next
 // process can take over. Established connections stay open.
 func (f *Forwarder) Yield(pod *Pod) error {
-	pod.yielded.Store(true) // first, so that a loop that ends from now on leaves the ports armed
+	pod.Admission.Limit(nil)
+	pod.yielded.Store(true) // early, so that a loop that ends from now on leaves the ports armed
 	err := pod.Backend.Yield()
 	pod.loops.Wait() // a loop may still be dispatching a connection
 	// Only the next process learns of new intercepts, so HTTP callers should reconnect to it.
 	pod.Routes.retire()
 	f.drainBackend(pod)
 	return err
-}
-
-// Mute leaves the attempts to connect to the given sorted ports unanswered, and answers those to all others. The
-// first call also undoes what a process that has crashed has left.
-func (p *Pod) Mute(ports []uint16) {
-	p.moving.Lock()
-	defer p.moving.Unlock()
-	if p.muted == nil || !slices.Equal(*p.muted, ports) {
-		p.muted = &ports
-		p.applyMuted()
-	}
-}
-
-func (p *Pod) applyMuted() {
-	if p.yielded.Load() {
-		return // the listener is the next process's
-	}
-	if err := sockutil.Mute(p.Backend.Listener(), *p.muted); err != nil {
-		p.Logger.Warn("failed to set the listener's filter; retrying", "err", err)
-		p.muted = nil
-	}
 }
 
 // Acquire adds a reference. It returns false if the backend is already closed.

@@ -146,6 +146,7 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 		return nil, errAgentStopped
 	}
 	defer r.pod.Release()
+	defer r.place.release()
 	switch to := to.(type) {
 	case nowhere:
 		return nil, errOverloaded

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"net"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -34,46 +33,27 @@ var ErrCallerLeft = errors.New("the caller has left")
 // full. It sets no timeout, because a caller that connects directly has only its own. The forwarder's limit on
 // memory and descriptors bounds the queue. The zero value is ready to use, and it is safe for concurrent use.
 type DialQueue struct {
-	// OnFilling, if set, is called after a dial that may have filled a backlog; see SetRoom. It must not block.
-	OnFilling func()
-
-	ports sync.Map // *portDials by port
+	// handshakes has a chan struct{} for each port, with an element for each unfinished dial.
+	handshakes sync.Map
 }
 
-// portDials is the state of the dials of one port.
-type portDials struct {
-	// handshakes has an element for each unfinished dial.
-	handshakes chan struct{}
-	// unchecked counts down the dials until OnFilling is due.
-	unchecked atomic.Int64
-}
-
-func (q *DialQueue) findPort(port uint16) *portDials {
-	p, ok := q.ports.Load(port)
+func (q *DialQueue) findHandshakes(port uint16) chan struct{} {
+	handshakes, ok := q.handshakes.Load(port)
 	if !ok {
-		p, _ = q.ports.LoadOrStore(port, &portDials{handshakes: make(chan struct{}, maxHandshakes)})
+		handshakes, _ = q.handshakes.LoadOrStore(port, make(chan struct{}, maxHandshakes))
 	}
-	return p.(*portDials)
+	return handshakes.(chan struct{})
 }
-
-// SetRoom says how many more connections the backlog at port takes. OnFilling is called once half as many have been
-// dialed, so a long backlog is seldom looked at, and a nearly full one after each dial.
-func (q *DialQueue) SetRoom(port uint16, room int) { q.findPort(port).unchecked.Store(int64(room / 2)) }
 
 // Dial calls attempt until the application at port accepts or refuses, ctx is done, or the connection
 // of caller breaks. caller may be nil. One that has only closed may still be waiting for a response,
 // so it counts as present until its kernel fails a keepalive probe.
 func (q *DialQueue) Dial(ctx context.Context, port uint16, caller net.Conn, attempt func(context.Context) (App, error)) (App, error) {
-	p := q.findPort(port)
-	if err := awaitSlot(ctx, p.handshakes, caller); err != nil {
+	handshakes := q.findHandshakes(port)
+	if err := awaitSlot(ctx, handshakes, caller); err != nil {
 		return App{}, err
 	}
-	defer func() {
-		<-p.handshakes
-		if p.unchecked.Add(-1) <= 0 && q.OnFilling != nil {
-			q.OnFilling()
-		}
-	}()
+	defer func() { <-handshakes }()
 	attemptCtx := context.WithValue(ctx, callerKey{}, caller)
 	for {
 		app, err := runAttempt(attemptCtx, attempt)
