@@ -43,6 +43,16 @@ const (
 // before that is an obstacle. An upload can do so twice: after "100 Continue" and an early response.
 const maxSoughtTurns = 3
 
+// An event is the last thing that has happened on a connection.
+type event uint8
+
+const (
+	serverSpoke event = iota
+	callerSpoke
+	// inputMissed is a gap that may hide any number of requests.
+	inputMissed
+)
+
 // A Copy holds the next bytes of one direction, with the boundaries that the sender gave them.
 type Copy struct {
 	Data []byte
@@ -61,8 +71,9 @@ type Mirror struct {
 	now      time.Time
 	obstacle Obstacle
 	// seeking is set while the Mirror waits for a request line. turns counts the caller's turns meanwhile.
-	seeking, serverSpoke bool
-	turns                int
+	seeking bool
+	turns   int
+	last    event
 	// sinceRequest counts the input from the Copy in which the latest request began.
 	sinceRequest int
 	callerLeft   bool
@@ -76,11 +87,14 @@ func NewMirror(o Observer) *Mirror {
 	return m
 }
 
-// JoinMirror returns a Mirror for an older connection, which has carried no data since idleSince.
-func JoinMirror(o Observer, idleSince time.Time) *Mirror {
+// JoinMirror returns a Mirror for an older connection. callerSpokeLast says that the server is known
+// to have sent nothing since the caller's last bytes.
+func JoinMirror(o Observer, callerSpokeLast bool) *Mirror {
 	m := NewMirror(o)
-	m.conn.protocol, m.seeking = opaque, true
-	m.state, m.lastData = Unproven, idleSince
+	m.conn.protocol, m.seeking, m.state = opaque, true, Unproven
+	if callerSpokeLast {
+		m.last = callerSpoke
+	}
 	return m
 }
 
@@ -95,12 +109,13 @@ func (m *Mirror) Input(c Copy) {
 	}
 	m.conn.input(c.Data)
 	m.sinceRequest += len(c.Data)
-	m.lastData = m.now
+	m.lastData, m.last = m.now, callerSpoke
 }
 
 // Output follows bytes from the server.
 func (m *Mirror) Output(c Copy) {
-	m.now, m.lastData, m.serverSpoke = c.Time, c.Time, true
+	m.now, m.lastData = c.Time, c.Time
+	m.last = serverSpoke
 	if m.conn.protocol == version1 && m.state != Certain && m.conn.responses.IsIdle() {
 		// These bytes cannot answer a request that the server has not received.
 		const version = "HTTP/"
@@ -118,8 +133,7 @@ func (m *Mirror) Advance(now time.Time) {
 	if m.lastData.IsZero() {
 		m.lastData = now
 	}
-	// Silence before the first request proves nothing yet: a response may end it.
-	if m.state != Certain && m.conn.protocol == version1 && m.conn.isIdle() {
+	if m.state == Unproven && m.conn.protocol == version1 && m.conn.isIdle() {
 		m.noteIdle(now.Sub(m.lastData))
 	}
 }
@@ -129,6 +143,10 @@ func (m *Mirror) Advance(now time.Time) {
 func (m *Mirror) Gap(output bool, n int) (lost bool) {
 	c := &m.conn
 	m.lastData = time.Time{} // the bytes have passed at an unknown time
+	m.last = inputMissed
+	if output {
+		m.last = serverSpoke
+	}
 	switch {
 	case c.protocol == opaque:
 		return false
@@ -159,18 +177,14 @@ func (m *Mirror) Abandon() {
 func (m *Mirror) End(output, reset bool, at time.Time) {
 	c := &m.conn
 	m.now, m.callerLeft = at, m.callerLeft || !output
-	if !output && !reset && c.protocol != version2 {
+	if !output && c.protocol == version1 && c.isIdle() && !c.closing {
+		m.paused = true
+	}
+	if !output && !reset {
 		return // the server may still answer
 	}
-	finished := output && !reset
 	if len(c.pending) > 0 {
-		c.pending[0].Complete = finished && c.responses.EndsAtClose()
-	}
-	// The server had no further response. That counts only on a short connection, because servers
-	// end long ones after some number of requests, whatever they owe.
-	answeredAll := len(c.pending) == 0 || c.pending[0].Complete
-	if finished && answeredAll && m.answered < latencySamples {
-		m.Vouch()
+		c.pending[0].Complete = output && !reset && c.responses.EndsAtClose()
 	}
 	m.stop(cutBy(m.callerLeft))
 }
@@ -182,6 +196,9 @@ func (m *Mirror) stop(cut Cut) {
 	m.seeking, m.conn.classified = false, true
 	m.conn.stop(cut)
 }
+
+// IsAwaiting reports whether an HTTP/1 request awaits the end of its response.
+func (m *Mirror) IsAwaiting() bool { return len(m.conn.pending) > 0 }
 
 // CallerLeft reports whether the caller has stopped waiting, or at least stopped sending.
 func (m *Mirror) CallerLeft() bool { return m.callerLeft }
@@ -241,14 +258,15 @@ func (m *Mirror) resume() {
 // seek begins to follow the connection if p begins a request, and otherwise guesses the obstacle.
 func (m *Mirror) seek(p []byte) {
 	c := &m.conn
-	if m.serverSpoke {
-		m.serverSpoke, m.turns = false, m.turns+1
+	if m.last == serverSpoke {
+		m.turns++
 	}
 	switch {
 	case bytes.HasPrefix(p, []byte(http2.ClientPreface)):
 		c.protocol, c.preface, m.state = undecided, 0, Certain
 	case beginsRequest(p):
 		c.protocol = version1
+		m.checkTurn()
 	case m.obstacle == MidHTTP2 || m.obstacle == UsesTLS:
 		return
 	default:
@@ -256,6 +274,17 @@ func (m *Mirror) seek(p []byte) {
 		return
 	}
 	m.seeking, m.obstacle, c.closing, c.switching = false, NoObstacle, false, false
+}
+
+// checkTurn looks for signs that the server owes a response to a request that the Mirror has not followed.
+func (m *Mirror) checkTurn() {
+	m.lastData, m.paused = time.Time{}, false // a pause before the request says nothing
+	switch {
+	case m.last == callerSpoke:
+		m.pipelines, m.state = true, Doubtful
+	case m.last == inputMissed && m.state == Certain:
+		m.state = Unproven
+	}
 }
 
 // beginsRequest is stricter than [http1.Detect], because p may begin anywhere.

@@ -9,8 +9,9 @@ import (
 // they are reported.
 //
 // HTTP/1 pairs them only by order. If a caller pipelines, a request from before the first Copy
-// shifts all pairs by one, and nothing in the bytes need show it. But the server then always owes a
-// response, so the connection cannot be idle for much longer than a response takes.
+// shifts all pairs by one, and nothing in the bytes need show it. Nor does a pause prove that the
+// server owes nothing, because a response may take any time. A Mirror therefore finds only evidence
+// against a pairing, and leaves it to its user to vouch for one.
 type Pairing uint8
 
 // Pairings.
@@ -20,13 +21,13 @@ const (
 	// Unproven lasts until there is evidence either way.
 	Unproven
 	// Doubtful means that the caller pipelines. It also condemns the exchanges that were reported
-	// while the Pairing was Unproven, and lasts until the connection has been idle.
+	// while the Pairing was Unproven, and lasts as long as the connection.
 	Doubtful
 )
 
 const (
-	// A connection owes no response once it has been idle for idleFactor times the longest of its last
-	// latencySamples exchanges. minIdle is added if it has had fewer, or if its caller pipelines.
+	// A connection has paused once it has been idle for idleFactor times the longest of its last
+	// latencySamples exchanges. minIdle is added if it has had fewer.
 	idleFactor, latencySamples = 2, 8
 	minIdle                    = time.Second
 )
@@ -35,6 +36,8 @@ type pairing struct {
 	state Pairing
 	// pipelines is set once the caller has sent a request before the end of a response.
 	pipelines bool
+	// paused is the result of HasPaused.
+	paused bool
 	// lastData is zero after a gap.
 	lastData time.Time
 	// answered counts the HTTP/1 exchanges. latencies is a ring with the durations of the last ones.
@@ -47,6 +50,10 @@ func (p *pairing) Pairing() Pairing { return p.state }
 
 // Answered returns the number of HTTP/1 responses that have ended.
 func (p *pairing) Answered() int { return p.answered }
+
+// HasPaused reports whether an [Unproven] connection has been idle after a response, for much longer than its
+// responses take, or whether its caller has ended it there. A response that was owed would usually have come.
+func (p *pairing) HasPaused() bool { return p.paused }
 
 // Vouch ends [Unproven] on the caller's own evidence that the connection does not pipeline.
 func (p *pairing) Vouch() {
@@ -77,10 +84,10 @@ func (p *pairing) noteAnswer(latency time.Duration) {
 // noteIdle says that all known requests have been answered, and that no data has passed for d.
 func (p *pairing) noteIdle(d time.Duration) {
 	need := idleFactor * slices.Max(p.latencies[:])
-	if p.answered < latencySamples || p.state == Doubtful {
+	if p.answered < latencySamples {
 		need += minIdle
 	}
 	if d > need {
-		p.state = Certain
+		p.paused = true
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
@@ -24,6 +25,8 @@ const (
 	inodeOffset = 4 + idSize + 16
 	// segmentsOffset locates tcpi_data_segs_in, which tcpi_data_segs_out follows, in tcp_info.
 	segmentsOffset = 152
+	// lastSentOffset and lastReceivedOffset locate tcpi_last_data_sent and tcpi_last_data_recv.
+	lastSentOffset, lastReceivedOffset = 44, 52
 )
 
 // The fields transparent and bind_address_no_port in the first and second byte of inet_diag_sockopt, on a little-endian machine.
@@ -122,6 +125,8 @@ func parseSocket(b []byte) (Socket, error) {
 		if a.Attr.Type == netlink.INET_DIAG_INFO && len(a.Value) >= segmentsOffset+8 {
 			s.SegmentsIn = binary.NativeEndian.Uint32(a.Value[segmentsOffset:])
 			s.SegmentsOut = binary.NativeEndian.Uint32(a.Value[segmentsOffset+4:])
+			s.SinceInput = time.Duration(binary.NativeEndian.Uint32(a.Value[lastReceivedOffset:])) * time.Millisecond
+			s.SinceOutput = time.Duration(binary.NativeEndian.Uint32(a.Value[lastSentOffset:])) * time.Millisecond
 		}
 		if a.Attr.Type == netlink.INET_DIAG_SOCKOPT && len(a.Value) > 1 {
 			s.Transparent, s.BindsNoPort = a.Value[0]&transparentBit != 0, a.Value[1]&noPortBit != 0

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
@@ -18,6 +19,9 @@ import (
 // ErrNoListener reports that no socket listens on an address.
 var ErrNoListener = errors.New("no listener")
 
+// Resolution is the longest tick of the clock with which the kernel times a socket's segments.
+const Resolution = 10 * time.Millisecond
+
 // Masks of TCP states.
 const (
 	established = 1 << 1
@@ -26,6 +30,9 @@ const (
 	finWait     = 1<<4 | 1<<5
 	listening   = 1 << 10
 )
+
+// withInfo is the extension of a request that asks for tcp_info.
+const withInfo = 1 << (netlink.INET_DIAG_INFO - 1)
 
 // Socket is a TCP socket of a pod.
 type Socket struct {
@@ -48,8 +55,10 @@ type Socket struct {
 	Transparent bool
 	// BindsNoPort is the option IP_BIND_ADDRESS_NO_PORT.
 	BindsNoPort bool
-	// SegmentsIn and SegmentsOut are wrapping counts of the segments with data. Only Lookup sets them.
+	// SegmentsIn and SegmentsOut are wrapping counts of the segments with data. Only Lookup and Activity set them.
 	SegmentsIn, SegmentsOut uint32
+	// SinceInput and SinceOutput are the times since the last such segments, to within [Resolution].
+	SinceInput, SinceOutput time.Duration
 
 	family byte
 	id     sockID
@@ -83,7 +92,7 @@ func Listener(ns *netns.Handle, addr netip.AddrPort) (s Socket, err error) {
 // Lookup returns the socket of one connection, without walking all others. A nil ns is the caller's
 // namespace, which needs no privileges.
 func Lookup(ns *netns.Handle, local, remote netip.AddrPort) (s Socket, err error) {
-	r := request{family: family(local.Addr()), extensions: 1 << (netlink.INET_DIAG_INFO - 1), id: idOf(local, remote)}
+	r := request{family: family(local.Addr()), extensions: withInfo, id: idOf(local, remote)}
 	err = inside(ns, func() error {
 		replies, err := r.send(nl.SOCK_DIAG_BY_FAMILY, 0)
 		if err == nil && len(replies) > 0 {
@@ -128,6 +137,15 @@ func Connections(ns *netns.Handle, port uint16) ([]Socket, error) {
 	return inbound, nil
 }
 
+// Activity returns the established connections to port, with the counts and times of their segments.
+func Activity(ns *netns.Handle, port uint16) ([]Socket, error) {
+	out, err := request{states: established, extensions: withInfo, id: idOfPorts(port, 0)}.dump(ns)
+	if err != nil {
+		return nil, fmt.Errorf("list connections on port %d: %w", port, err)
+	}
+	return out, nil
+}
+
 // Connected returns the sockets that have a peer or are connecting to one.
 func Connected(ns *netns.Handle) ([]Socket, error) {
 	out, err := dump(ns, established|synSent|closeWait|finWait, 0, 0)
@@ -147,11 +165,19 @@ func Listeners(ns *netns.Handle) ([]Socket, error) {
 }
 
 // dump returns the sockets with the given states and ports. Port 0 matches any.
-func dump(ns *netns.Handle, states uint32, local, remote uint16) (out []Socket, err error) {
-	id := idOf(netip.AddrPortFrom(netip.IPv6Unspecified(), local), netip.AddrPortFrom(netip.IPv6Unspecified(), remote))
+func dump(ns *netns.Handle, states uint32, local, remote uint16) ([]Socket, error) {
+	return request{states: states, id: idOfPorts(local, remote)}.dump(ns)
+}
+
+func idOfPorts(local, remote uint16) sockID {
+	return idOf(netip.AddrPortFrom(netip.IPv6Unspecified(), local), netip.AddrPortFrom(netip.IPv6Unspecified(), remote))
+}
+
+// dump returns the sockets of both families that match r.
+func (r request) dump(ns *netns.Handle) (out []Socket, err error) {
 	list := func() error {
-		for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
-			replies, err := request{family: family, states: states, id: id}.send(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP)
+		for _, r.family = range []byte{unix.AF_INET, unix.AF_INET6} {
+			replies, err := r.send(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP)
 			if err != nil {
 				return err
 			}

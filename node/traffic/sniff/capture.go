@@ -12,6 +12,7 @@ import (
 	"github.com/gopacket/gopacket/afpacket"
 
 	"trivet/internal/sys/netns"
+	"trivet/internal/sys/sockdiag"
 )
 
 // AdvanceInterval is the longest time between two calls of [Handler.Advance], unless the reader is behind.
@@ -45,6 +46,8 @@ type Capture struct {
 	cfg     Config
 	socket  *afpacket.TPacket
 	started time.Time
+	// speakers is for the table.
+	speakers map[connKey]Speaker
 	// drops is the kernel's wrapping count at the last reading.
 	drops uint32
 }
@@ -82,6 +85,33 @@ func Open(ns *netns.Handle, cfg Config) (*Capture, error) {
 	return c, nil
 }
 
+// ReadSpeakers asks the sockets of the older connections for [Conn.LastSpeaker], which otherwise stays unknown.
+// It must be called before Run.
+func (c *Capture) ReadSpeakers(ns *netns.Handle) error {
+	sockets, err := sockdiag.Activity(ns, c.cfg.Port)
+	age := time.Since(c.started) + sockdiag.Resolution
+	c.speakers = map[connKey]Speaker{}
+	for _, s := range sockets {
+		c.speakers[connKey{caller: endpointOf(s.Remote), server: endpointOf(s.Local)}] = findLastSpeaker(s, age)
+	}
+	return err
+}
+
+// findLastSpeaker returns who had spoken last on s at a time that is age ago.
+func findLastSpeaker(s sockdiag.Socket, age time.Duration) Speaker {
+	switch {
+	case s.SegmentsIn == 0:
+		return Server
+	case min(s.SinceInput, s.SinceOutput) <= age:
+		return UnknownSpeaker
+	case s.SegmentsOut == 0, s.SinceInput < s.SinceOutput:
+		return Caller
+	case s.SinceOutput < s.SinceInput:
+		return Server
+	}
+	return UnknownSpeaker
+}
+
 // SelectCallers leaves out the packets of callers with other ports, unless the list is too long for a filter.
 func (c *Capture) SelectCallers(ports []uint16) error {
 	filter, err := newFilter(c.cfg.Port, ports)
@@ -97,7 +127,7 @@ func (c *Capture) Close() { c.socket.Close() }
 // Run passes the packets to h until ctx is done, and then closes all Streams. It returns nil in
 // that case. It may be called once.
 func (c *Capture) Run(ctx context.Context, h Handler) error {
-	t := newTable(c.cfg, h, c.started)
+	t := newTable(c.cfg, h, c.speakers)
 	defer t.closeAll()
 	var p packet
 	var filtered bool

@@ -3,8 +3,6 @@
 package sniff
 
 import (
-	"bytes"
-	"slices"
 	"time"
 
 	"gvisor.dev/gvisor/pkg/tcpip/header"
@@ -12,73 +10,159 @@ import (
 )
 
 const (
-	// maxHeldBytes bounds the segments of a capture that wait for earlier ones, each of which counts
-	// as heldOverhead bytes more than its data. Beyond it, what they wait for is a gap.
+	// maxHeldBytes bounds the held segments of a capture, each of which counts as heldOverhead bytes more
+	// than its data. A segment that finds no room becomes a gap.
 	maxHeldBytes, heldOverhead = 16 << 20, 512
+	// maxQueuedBytes is the part of that for directions that hold several segments. The rest is kept for
+	// small requests.
+	maxQueuedBytes = maxHeldBytes / 4 * 3
+	// maxHeldSegments bounds those of one direction.
+	maxHeldSegments = 4096
 	// maxWindow is the largest window of TCP in bytes (RFC 7323, section 2.3).
 	maxWindow = 1 << 30
 )
 
-// A half is the state of one direction.
-type half struct {
-	// next is the sequence number that is delivered next, once known is set.
-	next  seqnum.Value
-	known bool
-	// held has the segments that begin after next, in order.
-	held []packet
-	// ended is set by a FIN, and closed by its acknowledgment.
-	ended, closed bool
-}
-
-// A conn puts the segments of one connection in order.
+// A conn puts the segments of one connection in order. It believes the server's segments, which the
+// namespace's own kernel has made, and of the caller's only those that the server acknowledges.
 type conn struct {
 	Conn
 	table  *table
 	halves [2]half
+	// sent is the sequence number after the server's last segment, once hasOutput is set.
+	sent      seqnum.Value
+	hasOutput bool
 	// hasInput is set by the caller's first packet. A hidden caller has none, nor has an outbound
 	// connection that a mesh has redirected.
 	hasInput bool
 	// accepted is set once the Handler has been asked for stream, which may be nil.
-	accepted   bool
-	stream     Stream
+	accepted bool
+	stream   Stream
+	// finished is set once the connection has ended. It is remembered, so that late copies of its
+	// segments are not taken for another connection.
+	finished   bool
 	lastPacket time.Time
 }
 
-// isUnused reports whether to forget c would lose nothing.
-func (c *conn) isUnused() bool {
-	return !c.accepted && (c.Joined || !c.hasInput || !c.halves[Output].known || c.halves[Input].ended)
+// hasExpired reports whether to forget c would lose nothing.
+func (c *conn) hasExpired(now time.Time) bool {
+	idle := now.Sub(c.lastPacket)
+	switch {
+	case c.finished:
+		return idle >= finishedLifetime
+	case c.accepted, idle < unusedLifetime:
+		return false
+	case c.Joined:
+		return c.LastSpeaker == UnknownSpeaker
+	}
+	return !c.hasInput || !c.hasOutput || c.halves[Input].ended
 }
 
 // isReplacedBy reports whether p belongs to a later connection with the same addresses.
 func (c *conn) isReplacedBy(d Direction, p *packet) bool {
 	h := &c.halves[d]
-	if p.has(header.TCPFlagSyn) {
+	switch {
+	case d == Input && c.hasOutput && !c.finished:
+		return false // the server's answer will tell
+	case p.has(header.TCPFlagSyn) && d == Output && c.finished:
+		return true
+	case p.has(header.TCPFlagSyn):
 		return h.known && uint32(p.seq)+1 != c.Seq[d]
 	}
-	return h.known && !p.has(header.TCPFlagRst) && !p.seq.InWindow(h.next-maxWindow, 2*maxWindow)
+	return d == Output && h.known && !p.has(header.TCPFlagRst) && !p.seq.InWindow(h.next-maxWindow, 2*maxWindow)
 }
 
 // add processes a packet, and reports whether the connection goes on.
 func (c *conn) add(d Direction, p *packet) bool {
-	c.lastPacket, c.hasInput = p.time, c.hasInput || d == Input
+	c.lastPacket = p.time
 	if p.has(header.TCPFlagSyn) {
 		p.seq++
-	} else if !c.hasInput {
-		c.Joined, c.IdleSince, c.halves = true, p.time, [2]half{}
-		return !p.has(header.TCPFlagFin | header.TCPFlagRst)
 	}
-	c.begin(d, p.seq)
-	if p.has(header.TCPFlagAck) {
-		c.acknowledge(d.reverse(), p.ack)
+	var isOpen bool
+	if d == Input {
+		isOpen = c.addInput(p)
+	} else {
+		isOpen = c.addOutput(p)
 	}
+	return isOpen && (!c.halves[Input].closed || !c.halves[Output].closed)
+}
+
+// addInput holds the caller's segment until the server acknowledges it.
+func (c *conn) addInput(p *packet) (isOpen bool) {
+	c.hasInput = true
 	if p.has(header.TCPFlagRst) {
-		c.end(d, true, p.time)
+		return !c.resetByCaller(p)
+	}
+	if p.has(header.TCPFlagSyn) || p.end() != p.seq {
+		c.begin(Input, p.seq)
+	}
+	if p.has(header.TCPFlagAck) && c.hasOutput && p.ack.LessThanEq(c.sent) {
+		c.acknowledge(Output, p.ack)
+	}
+	c.hold(Input, p)
+	return true
+}
+
+// resetByCaller ends the connection if the server's kernel would, which is only for a reset with
+// exactly the next sequence number (RFC 5961, section 3.2). It reports whether it has.
+func (c *conn) resetByCaller(p *packet) bool {
+	h := &c.halves[Input]
+	end := h.findRunEnd()
+	repeatsFIN := h.ended && p.seq+1 == end // Linux accepts this too
+	if !h.known || !p.isIntact() || (p.seq != end && !repeatsFIN) {
 		return false
 	}
-	if len(p.data) > 0 || p.has(header.TCPFlagFin) {
-		c.receive(d, p)
+	c.advance(Input, end) // the server had no time to acknowledge it
+	c.reset(Input, p.time)
+	return true
+}
+
+// addOutput delivers what the server's segment acknowledges, and then the segment itself.
+func (c *conn) addOutput(p *packet) (isOpen bool) {
+	p.needsCheck = false
+	switch {
+	case p.has(header.TCPFlagRst) && !p.has(header.TCPFlagAck):
+		c.reset(Output, p.time) // the server has no socket, so it has taken nothing
+		return false
+	case !c.hasInput && !p.has(header.TCPFlagSyn):
+		c.Joined, c.halves = true, [2]half{}
+		if len(p.data) > 0 {
+			c.LastSpeaker = UnknownSpeaker // the response may go on
+		}
+		return !p.has(header.TCPFlagFin | header.TCPFlagRst)
+	case !c.hasOutput:
+		c.beginOutput(p)
 	}
-	return !c.halves[Input].closed || !c.halves[Output].closed
+	if c.sent.LessThan(p.end()) {
+		c.sent = p.end()
+	}
+	c.acknowledge(Input, p.ack)
+	if p.has(header.TCPFlagRst) {
+		c.reset(Output, p.time)
+		return false
+	}
+	h := &c.halves[Output]
+	if p.seq == h.next && len(p.data) > 0 && !h.ended {
+		c.deliver(Output, p, p.dataEnd()) // the usual case needs no copy
+	}
+	c.hold(Output, p)
+	c.advance(Output, h.findRunEnd())
+	return true
+}
+
+// beginOutput takes the start of both directions from the server's first segment.
+func (c *conn) beginOutput(p *packet) {
+	in := &c.halves[Input]
+	if !in.known || p.ack.LessThan(in.next) {
+		in.known = false // an earlier segment is on its way, or the first one was not for this connection
+		c.begin(Input, p.ack)
+	}
+	c.hasOutput, c.sent = true, p.seq
+	c.begin(Output, p.seq)
+	// A caller that lacks some of the earlier output may only be repeating a request that has been answered.
+	if begun := in.listAtNext(); len(begun) > 0 && begun[0].has(header.TCPFlagAck) && begun[0].ack != p.seq {
+		c.table.heldBytes -= in.discard(earlier(p.ack, begun[0].end()))
+		c.Seq[Input], c.LastSpeaker = uint32(in.next), UnknownSpeaker
+	}
 }
 
 // begin sets the start of a direction, unless that is known.
@@ -88,77 +172,65 @@ func (c *conn) begin(d Direction, seq seqnum.Value) {
 	}
 }
 
+// hold keeps p if it has anything that has not been delivered, and there is room.
+func (c *conn) hold(d Direction, p *packet) {
+	h, limit := &c.halves[d], maxHeldBytes
+	if len(h.held) > 0 {
+		limit = maxQueuedBytes
+	}
+	isNew := p.end() != p.seq && h.next.LessThan(p.end()) && !h.ended
+	hasRoom := len(h.held) < maxHeldSegments && c.table.heldBytes+p.heldBytes() <= limit
+	if isNew && hasRoom {
+		h.hold(p)
+		c.table.heldBytes += p.heldBytes()
+	}
+}
+
 // acknowledge notes that the receiver of d has everything before ack.
 func (c *conn) acknowledge(d Direction, ack seqnum.Value) {
-	c.begin(d, ack)
-	h := &c.halves[d]
-	if ack.InWindow(h.next, maxWindow) {
-		c.skipTo(d, ack)
+	if h := &c.halves[d]; ack.InWindow(h.next, maxWindow) {
+		c.advance(d, ack)
 		h.closed = h.ended
 	}
 }
 
-// skipTo gives up waiting for the bytes before seq.
-func (c *conn) skipTo(d Direction, seq seqnum.Value) {
-	for h := &c.halves[d]; h.next.LessThan(seq) && !h.ended; c.deliverHeld(d) {
-		end := seq
-		if len(h.held) > 0 && h.held[0].seq.LessThan(seq) {
-			end = h.held[0].seq
-		}
-		if s := c.open(); s != nil {
-			s.Gap(d, int(h.next.Size(end)))
-		}
-		h.next = end
-	}
-}
-
-func (c *conn) receive(d Direction, p *packet) {
-	h, t := &c.halves[d], c.table
-	if h.next.LessThan(p.seq) && t.heldBytes+len(p.data)+heldOverhead > maxHeldBytes {
-		c.skipTo(d, p.seq)
-	}
-	if p.seq.LessThanEq(h.next) {
-		c.deliver(d, p)
-		c.deliverHeld(d)
-		return
-	}
-	i, _ := slices.BinarySearchFunc(h.held, p.seq, func(held packet, seq seqnum.Value) int { return int(int32(held.seq - seq)) })
-	h.held = slices.Insert(h.held, i, *p)
-	h.held[i].data = bytes.Clone(p.data)
-	t.heldBytes += len(p.data) + heldOverhead
-}
-
-// deliverHeld delivers the held segments that need wait no longer.
-func (c *conn) deliverHeld(d Direction) {
+// advance delivers what is held before limit, and a gap for whatever is not.
+func (c *conn) advance(d Direction, limit seqnum.Value) {
 	h := &c.halves[d]
-	for len(h.held) > 0 && h.held[0].seq.LessThanEq(h.next) {
-		p := h.held[0]
-		h.held[0], h.held = packet{}, h.held[1:]
-		c.table.heldBytes -= len(p.data) + heldOverhead
-		p.time = c.lastPacket // the receiver could not read it any sooner
-		c.deliver(d, &p)
+	c.table.heldBytes -= h.prune()
+	for h.next.LessThan(limit) && !h.ended {
+		switch p, end := h.choose(limit); {
+		case p == nil:
+			if s := c.open(); s != nil {
+				s.Gap(d, int(h.next.Size(end)))
+			}
+			h.next = end
+		case h.next.LessThan(p.dataEnd()):
+			c.deliver(d, p, end)
+		default:
+			h.next, h.ended = h.next+1, true
+			c.end(d, false, p.time)
+		}
+		c.table.heldBytes -= h.prune()
 	}
 }
 
-// deliver passes on the new part of a segment that does not begin after the next byte.
-func (c *conn) deliver(d Direction, p *packet) {
+// deliver passes on the bytes of p from the next one up to end.
+func (c *conn) deliver(d Direction, p *packet, end seqnum.Value) {
 	h, other := &c.halves[d], &c.halves[d.reverse()]
-	if h.ended {
-		return
+	if d == Input && p.has(header.TCPFlagAck) && p.ack.LessThanEq(c.sent) {
+		c.acknowledge(Output, p.ack) // a missed response precedes the request that follows it
 	}
-	if seen := int(p.seq.Size(h.next)); seen < len(p.data) {
-		segment := Segment{Direction: d, Seq: uint32(h.next), Data: p.data[seen:], Time: p.time}
-		if p.has(header.TCPFlagAck) && p.ack.LessThan(other.next) {
-			segment.Unacked = int(p.ack.Size(other.next))
-		}
-		h.next.UpdateForward(seqnum.Size(len(segment.Data)))
-		if s := c.open(); s != nil {
-			s.Data(segment)
-		}
+	if p.time.After(h.delivered) { // the receiver could not read it before the bytes that precede it
+		h.delivered = p.time
 	}
-	if p.has(header.TCPFlagFin) && p.seq.Add(seqnum.Size(len(p.data)+p.cut)) == h.next {
-		h.next, h.ended = h.next+1, true
-		c.end(d, false, p.time)
+	segment := Segment{Direction: d, Seq: uint32(h.next), Data: p.slice(h.next, end), Time: h.delivered}
+	if p.has(header.TCPFlagAck) && p.ack.LessThan(other.next) {
+		segment.Unacked = int(p.ack.Size(other.next))
+	}
+	h.next = end
+	if s := c.open(); s != nil {
+		s.Data(segment)
 	}
 }
 
@@ -166,12 +238,17 @@ func (c *conn) deliver(d Direction, p *packet) {
 func (c *conn) open() Stream {
 	if !c.accepted {
 		c.accepted = true
-		if c.IdleSince.Before(c.table.completeSince) {
-			c.IdleSince = c.table.completeSince
-		}
 		c.stream = c.table.handler.Accept(c.Conn)
 	}
 	return c.stream
+}
+
+// reset says that the sender of d has reset the connection, after whatever the server had sent.
+func (c *conn) reset(d Direction, at time.Time) {
+	if c.hasOutput && c.accepted {
+		c.advance(Output, c.sent)
+	}
+	c.end(d, true, at)
 }
 
 func (c *conn) end(d Direction, reset bool, at time.Time) {
@@ -180,13 +257,16 @@ func (c *conn) end(d Direction, reset bool, at time.Time) {
 	}
 }
 
-func (c *conn) close() {
-	for _, h := range c.halves {
-		for _, p := range h.held {
-			c.table.heldBytes -= len(p.data) + heldOverhead
+// finish closes the Stream and frees the held segments. It may be called again.
+func (c *conn) finish() {
+	for d := range c.halves {
+		for _, p := range c.halves[d].held {
+			c.table.heldBytes -= p.heldBytes()
 		}
+		c.halves[d].held = nil
 	}
 	if c.stream != nil {
 		c.stream.Close()
 	}
+	c.stream, c.finished = nil, true
 }

@@ -9,6 +9,11 @@
 // an acknowledgment of bytes that the ring did not have proves a gap, which is reported at once,
 // and a [Stream] never gets a reply before the bytes that caused it.
 //
+// The ring also has segments that the server's kernel goes on to discard. A caller's bytes are
+// therefore delivered only once the server has acknowledged them, and its reset only if it has
+// the exact sequence number. If two copies of some bytes differ, the one with the right checksum
+// counts. If that does not decide, the bytes are a gap.
+//
 // The ring is gopacket's, but its assemblers are not used. They find a gap only after a timeout
 // and cannot skip that of one connection, so a response would be read before its request. They
 // would also link all of gopacket's decoders.
@@ -38,6 +43,17 @@ const (
 
 func (d Direction) reverse() Direction { return 1 - d }
 
+// A Speaker is one end of a connection.
+type Speaker uint8
+
+// Speakers.
+const (
+	UnknownSpeaker Speaker = iota
+	Caller
+	// Server also counts as the last speaker while the caller has sent nothing.
+	Server
+)
+
 // A Conn describes an inbound connection.
 type Conn struct {
 	// Caller and Server are the addresses in the packets, so a rule of the namespace may still
@@ -47,8 +63,8 @@ type Conn struct {
 	Loopback bool
 	// Joined is set if the handshake was not seen, so that the bytes may begin anywhere.
 	Joined bool
-	// IdleSince is, for a joined connection, a time since which it has carried no data.
-	IdleSince time.Time
+	// LastSpeaker has sent the last bytes of a joined connection that the Stream is not told about.
+	LastSpeaker Speaker
 	// Seq holds the first sequence number of each [Direction] that the Stream is told about.
 	Seq [2]uint32
 }

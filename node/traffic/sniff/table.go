@@ -16,6 +16,9 @@ const (
 	maxConns = 1 << 16
 	// unusedLifetime is how long a connection is remembered that has nothing worth remembering.
 	unusedLifetime = 10 * time.Second
+	// finishedLifetime is how long one that has ended is remembered. It outlasts Linux's TIME_WAIT, in which
+	// the server still acknowledges late copies.
+	finishedLifetime = 70 * time.Second
 )
 
 type connKey struct{ caller, server endpoint }
@@ -25,16 +28,18 @@ type table struct {
 	cfg     Config
 	handler Handler
 	conns   map[connKey]*conn
-	// heldBytes is the memory of all segments that wait for earlier ones.
+	// heldBytes is the memory of all held segments.
 	heldBytes int
-	// completeSince is the time since which no packet or connection has been lost.
-	completeSince time.Time
-	swept         time.Time
+	// speakers has the last speakers of the older connections that have not been seen yet.
+	speakers map[connKey]Speaker
+	swept    time.Time
 }
 
-func newTable(cfg Config, h Handler, started time.Time) *table {
-	return &table{cfg: cfg, handler: h, conns: map[connKey]*conn{}, completeSince: started}
+func newTable(cfg Config, h Handler, speakers map[connKey]Speaker) *table {
+	return &table{cfg: cfg, handler: h, conns: map[connKey]*conn{}, speakers: speakers}
 }
+
+func endpointOf(a netip.AddrPort) endpoint { return endpoint{addr: a.Addr().As16(), port: a.Port()} }
 
 func (e endpoint) addrPort() netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom16(e.addr).Unmap(), e.port)
@@ -53,8 +58,10 @@ func (t *table) add(p *packet) {
 		}
 		c = t.insert(key, p)
 	}
-	if !c.add(d, p) {
-		t.remove(key)
+	if c.finished {
+		c.lastPacket = p.time // a late copy also prolongs TIME_WAIT
+	} else if !c.add(d, p) {
+		c.finish()
 	}
 }
 
@@ -74,49 +81,62 @@ func (t *table) wants(server endpoint) bool {
 
 func (t *table) insert(key connKey, p *packet) *conn {
 	if len(t.conns) >= maxConns {
-		t.evict(p.time)
+		t.evict()
 	}
 	c := &conn{table: t, Conn: Conn{
 		Caller: key.caller.addrPort(), Server: key.server.addrPort(), Loopback: p.loopback, Joined: !p.has(header.TCPFlagSyn),
 	}}
+	if c.Joined {
+		c.LastSpeaker = t.speakers[key]
+	}
+	delete(t.speakers, key)
 	t.conns[key] = c
 	return c
 }
 
 // evict forgets the least valuable of a few random connections, so that a flood of handshakes
 // displaces only itself.
-func (t *table) evict(now time.Time) {
+func (t *table) evict() {
 	const candidates = 8
 	var victim connKey
-	var oldest *conn
+	var cheapest *conn
 	left := candidates
 	for key, c := range t.conns {
-		if oldest == nil || !c.accepted || c.lastPacket.Before(oldest.lastPacket) {
-			victim, oldest = key, c
+		if cheapest == nil || c.isWorthLessThan(cheapest) {
+			victim, cheapest = key, c
 		}
 		left--
-		if left == 0 || !c.accepted {
+		if left == 0 || c.finished {
 			break
 		}
 	}
-	t.completeSince = now
 	t.remove(victim)
+}
+
+func (c *conn) isWorthLessThan(other *conn) bool {
+	switch {
+	case c.finished != other.finished:
+		return c.finished
+	case c.accepted != other.accepted:
+		return !c.accepted
+	}
+	return c.lastPacket.Before(other.lastPacket)
 }
 
 func (t *table) remove(key connKey) {
 	c := t.conns[key]
 	delete(t.conns, key)
-	c.close()
+	c.finish()
 }
 
 func (t *table) advance(p Progress) {
 	if p.Dropped > 0 {
-		t.completeSince = time.Now()
+		t.speakers = nil // any of them may have spoken since
 	}
 	if p.Time.Sub(t.swept).Abs() >= unusedLifetime {
 		t.swept = p.Time
 		for key, c := range t.conns {
-			if c.isUnused() && p.Time.Sub(c.lastPacket) >= unusedLifetime {
+			if c.hasExpired(p.Time) {
 				t.remove(key)
 			}
 		}

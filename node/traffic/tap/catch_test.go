@@ -17,6 +17,7 @@ import (
 
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpwatch"
+	"trivet/internal/sys/sockdiag"
 	"trivet/node/traffic/sniff"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -185,13 +186,12 @@ func TestPairingOnOlderConnection(t *testing.T) {
 		play             func(*fixture, testConn)
 		caught, unpaired int
 	}{
-		"idle before":    {func(f *fixture, c testConn) { f.pass(2 * time.Second); c.in(get).out(emptyFail) }, 1, 0},
 		"idle afterward": {func(f *fixture, c testConn) { c.in(get).out(emptyFail); f.pass(2 * time.Second) }, 1, 0},
-		"last exchange":  {func(_ *fixture, c testConn) { c.in(get).out(emptyFail).end(sniff.Output, false) }, 1, 0},
 		"dropped":        {func(_ *fixture, c testConn) { c.in(get).end(sniff.Output, true) }, 1, 0},
 		"pool": {func(f *fixture, c testConn) {
 			f.socket.Queued = 1
 			lockstep(c, n, time.Millisecond, 5*time.Millisecond)
+			f.pass(slow)
 		}, n, 0},
 		"never idle":      {func(_ *fixture, c testConn) { lockstep(c.in("end of a body").out(emptyOK), n, slow, 0) }, n, 0},
 		"split responses": {split(get, 50, 100), n, 0},
@@ -214,11 +214,11 @@ func TestPairingOnOlderConnection(t *testing.T) {
 			c.in(get).Data(sniff.Segment{Direction: sniff.Output, Data: []byte(emptyFail), Unacked: len(get), Time: f.now})
 			delete(f.losses, Unread)
 		}, 0, 0},
-		"recovers": {func(f *fixture, c testConn) {
+		"pause after pipelining": {func(f *fixture, c testConn) {
 			c.in(get + get).out(emptyFail + emptyFail)
 			f.pass(2 * time.Second)
 			c.in(get + get).out(emptyFail + emptyFail)
-		}, 2, 2},
+		}, 0, 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, status("5xx"))
@@ -229,6 +229,51 @@ func TestPairingOnOlderConnection(t *testing.T) {
 				t.Errorf("caught %d, want %d", got, tc.caught)
 			}
 			f.wantOnly(Unpaired, uint64(tc.unpaired))
+		})
+	}
+}
+
+// In the cases that want no match, /slow is in progress when the catch begins, and its caller pipelines another request.
+func TestPauseProvesNoPairing(t *testing.T) {
+	const curl, pause = "GET / HTTP/1.1\r\nUser-Agent: curl/8\r\n\r\n", 3 * time.Second
+	const closing = "HTTP/1.1 500 Oops\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+	failThenPause := func(c testConn) { c.in(get).out(emptyFail).f.pass(pause) }
+	for name, tc := range map[string]struct {
+		last sniff.Speaker
+		// before is the socket when the catch begins.
+		before sockdiag.Socket
+		play   func(testConn)
+		caught int
+	}{
+		"both responses come":     {play: func(c testConn) { c.in(get).out(emptyFail).out(emptyOK).f.pass(pause) }},
+		"caller spoke last":       {last: sniff.Caller, play: failThenPause},
+		"caller claims to wait":   {last: sniff.Caller, play: func(c testConn) { c.in(curl).out(emptyFail).f.pass(pause) }},
+		"counts show a request":   {before: sockdiag.Socket{SegmentsIn: 2, SegmentsOut: 1}, play: failThenPause},
+		"server closes":           {play: func(c testConn) { c.in(get).out(closing).end(sniff.Output, false) }},
+		"caller is told to close": {last: sniff.Server, play: func(c testConn) { c.in(get).out(closing).end(sniff.Input, false) }},
+		"end of an upload":        {play: func(c testConn) { failThenPause(c.in("end of a body")) }},
+		"request waits unread": {last: sniff.Server, before: sockdiag.Socket{Queued: 9}, play: func(c testConn) {
+			c.in(get).f.pass(time.Second)
+			c.f.socket.Queued = 0
+			c.out(emptyFail).f.pass(2 * pause)
+		}},
+
+		"at rest":                 {last: sniff.Server, before: sockdiag.Socket{SegmentsIn: 4, SegmentsOut: 1}, play: failThenPause, caught: 1},
+		"at rest, known client":   {last: sniff.Server, play: func(c testConn) { c.in(curl).out(emptyFail) }, caught: 1},
+		"at rest, caller is done": {last: sniff.Server, play: func(c testConn) { c.in(get).out(emptyFail).end(sniff.Input, false) }, caught: 1},
+		"known client closes":     {play: func(c testConn) { c.in(curl).out(closing).end(sniff.Output, false) }, caught: 1},
+		"earlier response ends":   {last: sniff.Caller, play: func(c testConn) { failThenPause(c.out(emptyOK)) }, caught: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, status("5xx"))
+			f.socket = tc.before
+			f.pass(pause)
+			c := f.accept(sniff.Conn{Joined: true, LastSpeaker: tc.last})
+			tc.play(c)
+			c.Close()
+			if got := len(f.take()); got != tc.caught || f.losses[Unpaired] != uint64(1-tc.caught) {
+				t.Errorf("caught %d with the losses %v, want %d and the rest counted", got, f.losses, tc.caught)
+			}
 		})
 	}
 }

@@ -40,7 +40,7 @@ type conn struct {
 func (r *Reader) newConn(info sniff.Conn) *conn {
 	c := &conn{Conn: info, reader: r, mayProbe: r.cfg.Probes.MayCarryProbes(info.Caller, info.Server)}
 	if info.Joined {
-		c.mirror = httpwatch.JoinMirror(observer{c}, info.IdleSince)
+		c.mirror = httpwatch.JoinMirror(observer{c}, info.LastSpeaker == sniff.Caller)
 		return c
 	}
 	c.mirror = httpwatch.NewMirror(observer{c})
@@ -67,6 +67,7 @@ func (c *conn) Data(s sniff.Segment) {
 	c.reader.now = s.Time
 	if c.Joined && !c.isHeard {
 		c.isHeard = true
+		c.wasAtRest = c.LastSpeaker == sniff.Server && s.Direction == sniff.Input
 		c.reader.noteHeard(c.Caller.Addr())
 	}
 	data := httpwatch.Copy{Data: s.Data, Unacked: s.Unacked, Time: s.Time}
@@ -83,6 +84,7 @@ func (c *conn) Data(s sniff.Segment) {
 
 // Gap implements [sniff.Stream].
 func (c *conn) Gap(d sniff.Direction, n int) {
+	c.noteGap()
 	if c.mirror.Gap(d == sniff.Output, n) && d == sniff.Input {
 		c.lostTrack = true
 	}
@@ -105,6 +107,7 @@ func (c *conn) End(d sniff.Direction, reset bool, at time.Time) {
 
 // Close implements [sniff.Stream].
 func (c *conn) Close() {
+	c.weighEnd()
 	c.mirror.Close()
 	c.settle()
 	finishAll(c.whole, errIncomplete)

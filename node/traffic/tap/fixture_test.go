@@ -132,7 +132,7 @@ type testConn struct {
 
 func (f *fixture) accept(c sniff.Conn) testConn { return testConn{handler{f.reader}.Accept(c), f} }
 func (f *fixture) dial() testConn               { return f.accept(sniff.Conn{}) }
-func (f *fixture) join() testConn               { return f.accept(sniff.Conn{Joined: true, IdleSince: f.now}) }
+func (f *fixture) join() testConn               { return f.accept(sniff.Conn{Joined: true}) }
 
 func (c testConn) in(data string) testConn {
 	c.f.socket.SegmentsIn++

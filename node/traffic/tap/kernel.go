@@ -45,6 +45,7 @@ func OpenKernel(network workload.Net, port uint16, addrs []netip.Addr) (Source, 
 	if err != nil {
 		return nil, errors.Join(err, ns.Close())
 	}
+	_ = capture.ReadSpeakers(ns) // without them, older connections need other evidence of their pairing
 	ringBytes.Add(size)
 	return &kernelSource{capture: capture, ns: ns, size: size, isHost: network.Host}, nil
 }

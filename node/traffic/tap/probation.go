@@ -9,24 +9,32 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpwatch"
+	"trivet/node/traffic/sniff"
 )
 
-// A connection that is never idle cannot prove its pairing that way; see [httpwatch.Pairing]. A caller
-// that always keeps a second request in flight then sends the same packets as one that waits for each
-// response. Such a connection passes only if most samples of its socket show that the server has no
-// unread input, and one of these holds:
+// An older HTTP/1 connection may owe a response to a request that a catch has not seen; see [httpwatch.Pairing].
+// Its matches are held back until its socket and its requests give evidence that it does not. There are three ways:
 //
-//   - The socket's counts of segments, which cover its whole life, leave no room for a second request.
-//   - The requests come from a client that cannot pipeline.
+//   - The server had spoken last when the catch began, and the requests come from a client that cannot pipeline.
+//   - The connection pauses after a response, and one of those two things is true, or the socket's counts of
+//     segments, which cover its whole life, leave no room for a second request. Unless the client is such a one,
+//     its first request must not have waited unread.
+//   - Most samples of the socket show that the server has no unread input, and either the counts or the
+//     client speak against a second request. This is for connections that never pause.
 //
-// This is evidence, not proof. A caller that pipelines in strict alternation can pass if it pauses for
-// most of each response's time, or if its server reads ahead and splits its responses. A caller that does
-// not pipeline is refused if it never pauses and its requests wait unread.
+// This is evidence, not proof. A caller can pass if it had two requests in flight before the catch, in one
+// segment or with responses of many, and its server reads ahead. A caller that does not pipeline is refused if it
+// never pauses and its requests wait unread.
 const (
 	// Each sample adds 1 to a score or takes suspectCost from it, down to minScore.
 	suspectCost, minScore = 4, -20
 	// A connection passes at passScore if that spans minAnswers exchanges, and otherwise at streamScore.
 	passScore, minAnswers, streamScore = 10, 3, 100
+	// maxDepth is the most requests that a caller is taken to have in flight. A larger difference between
+	// the counts of segments comes from the sizes of the messages.
+	maxDepth = 16
+	// unreadSamples is the number of samples in which a first request must be unread to count as waiting.
+	unreadSamples = 2
 	// holdTime is how long matches wait for a proof that is on its way, and suspectHoldTime for one that is not.
 	holdTime, suspectHoldTime = time.Minute, 3 * time.Second
 )
@@ -68,6 +76,10 @@ type probation struct {
 	// first is from the first sample. callerWaits is set if the latest request's client cannot pipeline.
 	first       *tally
 	callerWaits bool
+	// wasAtRest is set if the server had spoken last when the catch began, and the caller has spoken next.
+	wasAtRest bool
+	// firstUnread counts the samples that have found unread input before the first response.
+	firstUnread int
 	// unpaired is set from the first exchange that is given up until the pairing is certain.
 	unpaired bool
 }
@@ -83,8 +95,23 @@ func (c *conn) noteAnswer() {
 	c.unsure++
 }
 
+// noteRequest is called for each request while the pairing is unproven.
+func (c *conn) noteRequest(req *http1.Request) {
+	c.callerWaits = cannotPipeline(req)
+	if c.callerWaits && c.wasAtRest {
+		c.mirror.Vouch()
+	}
+}
+
+// noteGap forgets the evidence that rests on having seen every byte.
+func (c *conn) noteGap() {
+	c.LastSpeaker = sniff.UnknownSpeaker
+	c.wasAtRest = false
+	c.first = nil
+}
+
 func (c *conn) needsSample() bool {
-	return c.mirror.Pairing() == httpwatch.Unproven && (c.unsure > 0 || c.unpaired)
+	return c.mirror.Pairing() == httpwatch.Unproven && (c.unsure > 0 || c.unpaired || c.mirror.IsAwaiting())
 }
 
 func (c *conn) sample() {
@@ -92,17 +119,38 @@ func (c *conn) sample() {
 	if err != nil {
 		return // it has just been closed
 	}
+	if c.mirror.Answered() == 0 && c.unsure == 0 && !c.unpaired {
+		c.firstUnread += min(int(s.Queued), 1)
+		return
+	}
 	now := tally{in: int(s.SegmentsIn), out: int(s.SegmentsOut), answered: c.mirror.Answered()}
 	if c.first == nil {
 		c.first = &now
 	}
-	switch owed := now.countOwed(*c.first); {
+	owed := now.countOwed(*c.first)
+	if c.mirror.HasPaused() && c.trustsPause(owed < 1 || owed > maxDepth) {
+		c.mirror.Vouch()
+	}
+	switch {
 	case s.Queued == 0 && (c.callerWaits || owed == 0 || owed == 1):
 		c.score++
 	case s.Queued > 0 || now.answered-c.first.answered >= minAnswers:
 		c.score = max(c.score-suspectCost, minScore)
 	}
 	if c.score >= streamScore || (c.score >= passScore && c.mirror.Answered() >= minAnswers) {
+		c.mirror.Vouch()
+	}
+}
+
+// trustsPause reports whether a pause means that no response is owed. isBalanced says that the counts of segments agree.
+func (c *conn) trustsPause(isBalanced bool) bool {
+	hasWaited := c.firstUnread >= unreadSamples && c.mirror.Answered() < minAnswers
+	return c.callerWaits || (!hasWaited && (c.wasAtRest || isBalanced))
+}
+
+// weighEnd makes the last decision about a connection that has ended, and so has no socket to sample.
+func (c *conn) weighEnd() {
+	if c.callerWaits || (c.mirror.HasPaused() && c.trustsPause(false)) {
 		c.mirror.Vouch()
 	}
 }

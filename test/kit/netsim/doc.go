@@ -7,7 +7,7 @@
 // module.
 //
 // The network guarantees that:
-//   - Packets in one direction stay in order, regardless of jitter.
+//   - Packets in one direction stay in order regardless of jitter, unless the rule has them overtaken.
 //   - A rule applies to packets read after Set returns. A cut also drops queued
 //     packets.
 //   - Every packet read from a device is counted once, as forwarded, dropped or

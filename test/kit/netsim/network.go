@@ -266,3 +266,13 @@ func destination(packet []byte) (netip.Addr, bool) {
 	}
 	return netip.AddrFrom4([4]byte(packet[offset : offset+4])), true
 }
+
+// CountOvertaken returns the number of packets that [Rule.Overtaken] is holding.
+func (n *Network) CountOvertaken() (count int64) {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for _, p := range n.paths {
+		count += p.overtaken.Load()
+	}
+	return count
+}

@@ -3,6 +3,7 @@
 package netsim
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math/rand/v2"
 	"os"
@@ -31,6 +32,8 @@ type path struct {
 
 	packets, octets, waited      atomic.Uint64
 	cut, lost, overflow, refused atomic.Uint64
+	// overtaken counts the packets that sendLater holds.
+	overtaken atomic.Int64
 }
 
 type queuedPacket struct {
@@ -56,10 +59,23 @@ func (p *path) forward(packet []byte) {
 	case r.Loss > 0 && p.rnd.Float64() < r.Loss:
 		p.lost.Add(1)
 		return
+	case r.Damage > 0 && p.rnd.Float64() < r.Damage:
+		packet[len(packet)-1] ^= 1
+	case r.Overtaken > 0 && p.rnd.Float64() < r.Overtaken:
+		p.sendLater(bytes.Clone(packet), r.OvertakenFor)
+		return
 	}
 	if !p.enqueue(packet, r) {
 		p.send(packet)
 	}
+}
+
+func (p *path) sendLater(packet []byte, delay time.Duration) {
+	p.overtaken.Add(1)
+	time.AfterFunc(delay, func() {
+		p.send(packet)
+		p.overtaken.Add(-1)
+	})
 }
 
 // destinationPort returns 0 unless the IPv4 packet has a TCP header.

@@ -18,6 +18,11 @@ type Rule struct {
 	CutPort uint16
 	// Loss is the probability with which a packet is dropped, 0 to 1.
 	Loss float64
+	// Damage is the probability with which a packet's last byte is changed, so that its checksum is wrong.
+	Damage float64
+	// Overtaken is the probability with which a packet is held for OvertakenFor, while later ones pass.
+	Overtaken    float64
+	OvertakenFor time.Duration
 	// Delay is added to every packet, and up to Jitter more.
 	Delay, Jitter time.Duration
 	// Rate is the bandwidth limit in bytes per second. Zero means unlimited.

@@ -26,10 +26,10 @@ type tee struct {
 	app net.Conn
 
 	mu sync.Mutex // guards the remaining fields
-	// lastData is zero until a byte has passed.
-	lastData time.Time
-	watched  *watched
-	closed   bool
+	// lastSpeaker is unknown until a byte has passed.
+	lastSpeaker sniff.Speaker
+	watched     *watched
+	closed      bool
 }
 
 // Tee returns a connection that is like the stolen conn to dst, and whose bytes a [Watch] can see.
@@ -91,14 +91,19 @@ func (t *tee) publish(e event) {
 	if value, found := t.backend.watches.Load(t.dst.Port()); found && !t.closed {
 		w := value.(*Watch)
 		if t.watched == nil || t.watched.watch != w {
-			conn := sniff.Conn{Caller: steal.SourceAddr(t.Conn), Server: t.dst, Joined: !t.lastData.IsZero(), IdleSince: t.lastData}
+			joined := t.lastSpeaker != sniff.UnknownSpeaker
+			conn := sniff.Conn{Caller: steal.SourceAddr(t.Conn), Server: t.dst, Joined: joined, LastSpeaker: t.lastSpeaker}
 			t.watched = &watched{Conn: conn, watch: w, tee: t}
 		}
 		e.conn = t.watched
 		w.push(e)
 	}
-	if len(e.Data) > 0 {
-		t.lastData = e.Time
+	switch {
+	case len(e.Data) == 0:
+	case e.Direction == sniff.Input:
+		t.lastSpeaker = sniff.Caller
+	default:
+		t.lastSpeaker = sniff.Server
 	}
 	t.closed = t.closed || e.closed
 }
