@@ -131,7 +131,8 @@ func (d *diagnosis) findDoubtOfArrival(t *trouble, own points, isWatched bool) s
 func (d *diagnosis) hasUnreadRequests(servers []Endpoint, p period) bool {
 	isDuring := func(c *requestcount.Cell) bool { return p.overlap(period{c.First, c.Last}) >= 0 }
 	return slices.ContainsFunc(d.Series, func(s *Series) bool {
-		isUnread := s.Route.Opaque() || Classify(&s.Key) == Undecoded
+		outcome := Classify(&s.Key)
+		isUnread := s.Route.Opaque() || outcome == Undecoded || outcome == Unknown
 		return isUnread && s.Route.Served() && slices.Contains(servers, s.Route.Workload) && slices.ContainsFunc(s.Cells, isDuring)
 	})
 }

@@ -228,6 +228,9 @@ func (d *diagnosis) describeAmong(t *trouble, bad, counted points, withPast bool
 	if t.isDelayed() || (withPast && t.lacksStart() && bad.percentile(0.5) >= noticeable) {
 		text += " after " + FormatLatency(bad.typical())
 	}
+	if unknown := during.where(point.isUnknown); len(unknown) > 0 && bad.any(point.hasBadStatus) {
+		text += fmt.Sprintf(" (the outcome of %.0f is not known)", unknown.count())
+	}
 	if withPast && t.isNew && len(past) > 0 {
 		statuses := setOf(bad, statusOf)
 		alike := past.where(func(p point) bool { return !p.isGood() && statuses[statusOf(p)] })

@@ -167,7 +167,9 @@ type Outcome uint8
 
 // Outcomes.
 const (
-	Succeeded Outcome = iota
+	// Unknown is an answer whose status or end was not read. It tells a latency, but is no evidence against a failure.
+	Unknown Outcome = iota
+	Succeeded
 	// Rejected is an answer that blames the caller, such as 404. Healthy applications get many.
 	Rejected
 	Failed
@@ -187,7 +189,8 @@ var callerCodes = []string{
 
 // Classify returns the outcome of a series' requests.
 func Classify(k *requestcount.Key) Outcome {
-	isCallerStatus := Route{Protocol: k.Protocol}.HTTP() && (strings.HasPrefix(k.Status, "4") || slices.Contains(callerCodes, k.Status))
+	route := Route{Protocol: k.Protocol, Operation: k.Operation}
+	isCallerStatus := route.HTTP() && (strings.HasPrefix(k.Status, "4") || slices.Contains(callerCodes, k.Status))
 	switch {
 	case k.Outcome == "undecoded":
 		return Undecoded
@@ -199,8 +202,12 @@ func Classify(k *requestcount.Key) Outcome {
 		return Rejected
 	case k.Outcome == "error":
 		return Failed
+	case k.Status == "" && k.Protocol != "http" && (route.HTTP() || route.Opaque()):
+		return Unknown // stored rows of earlier releases have "ok" here
+	case k.Outcome == "ok":
+		return Succeeded
 	}
-	return Succeeded
+	return Unknown
 }
 
 // A Container holds the rows of the table requests_pods for one container.

@@ -47,7 +47,17 @@ func pointsOf(s *Series, r *route) points {
 
 func (p point) count() float64 { return float64(p.Requests) }
 
-func (p point) isGood() bool { return p.outcome == Succeeded }
+// isGood reports whether the requests were answered, and not seen to fail. A comparison with failures must first
+// apply [points.controlsFor].
+func (p point) isGood() bool { return p.outcome == Succeeded || p.outcome == Unknown }
+
+// isUnknown leaves out the responses that lack only their end. Their start shows that they have not failed at once.
+func (p point) isUnknown() bool {
+	return p.outcome == Unknown && p.series.Status == "" && !p.route.isSQL()
+}
+
+// hasBadStatus reports whether the requests have ended in a way that an unknown outcome could hide.
+func (p point) hasBadStatus() bool { return (p.outcome == Failed || p.isRejected()) && !p.isSetup() }
 
 func (p point) isRejected() bool { return p.outcome == Rejected }
 
@@ -164,7 +174,17 @@ func (ps points) like(others points) points {
 		return ps
 	}
 	routes := slices.Collect(maps.Keys(setOf(others, routeOf)))
-	return ps.where(func(p point) bool { return slices.Contains(routes, p.route) })
+	return ps.where(func(p point) bool { return slices.Contains(routes, p.route) }).controlsFor(others)
+}
+
+// controlsFor leaves out the unknown outcomes before and after some failures, which may have been the same
+// failures. Those in the same period stay, so that the share of the failures is not overstated.
+func (ps points) controlsFor(bad points) points {
+	if !bad.any(point.hasBadStatus) || !ps.any(point.isUnknown) {
+		return ps
+	}
+	during := bad.period()
+	return ps.where(func(p point) bool { return !p.isUnknown() || !p.isOutside(during) })
 }
 
 // outermost returns each request once, as a proxy in front of its program has recorded it if there is one.

@@ -17,7 +17,7 @@ func (d *diagnosis) report(faults []*finding) []Cause {
 	harm := make(map[*finding]float64)
 	for _, f := range faults {
 		f.Since = f.span.start
-		f.Older = !f.isNew() && f.Since.Sub(d.First) < earlyStart
+		f.Older = !f.isNew() && (f.Since.Sub(d.First) < earlyStart || d.followsUnknown(f))
 		if f.span.end.Before(d.End) {
 			f.Ended = f.span.end
 		}
@@ -46,6 +46,13 @@ func (d *diagnosis) report(faults []*finding) []Cause {
 		faults = slices.Delete(faults, i, i+1)
 	}
 	return causes
+}
+
+// followsUnknown reports whether the fault may have been hidden before, in requests whose statuses were not read.
+func (d *diagnosis) followsUnknown(f *finding) bool {
+	return slices.ContainsFunc(f.chain, func(t *trouble) bool {
+		return t.hasStatus() && d.points[t.link].before(t.start).any(point.isUnknown)
+	})
 }
 
 // describeSilence says so if no request has shown for a while whether a fault is still there.

@@ -44,6 +44,9 @@ func (d *diagnosis) unreported(l link, all points) points {
 
 // findSteady returns the bad requests of a group if they are neither rare nor a moment's trouble, or nil.
 func (d *diagnosis) findSteady(l link, c class, group points, isBad func(point) bool) *trouble {
+	if c == failing {
+		group = group.controlsFor(group.where(isBad))
+	}
 	recent := d.unreported(l, group)
 	bad := recent.where(isBad)
 	if len(bad) == 0 || (c == slow && recent.mean(point.queued) < minMeanDelay) {

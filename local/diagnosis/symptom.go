@@ -66,6 +66,9 @@ type answer struct {
 func answerOf(p point) answer { return answer{p.outcome, statusOf(p)} }
 
 func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point) bool) {
+	if c == failing {
+		group = group.controlsFor(group.where(isBad))
+	}
 	for _, e := range findEpisodes(group, isBad) {
 		e.bad = withoutSteady(e.bad, group, isBad)
 		if len(e.bad) == 0 || !d.hasWorkedBefore(l, e.bad[0]) {
@@ -97,7 +100,7 @@ func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point)
 // in the first seconds of the recording are found without a past.
 func (d *diagnosis) hasWorkedBefore(l link, first point) bool {
 	isEarly := l.isServed() && first.isServerError() && first.First.Sub(d.First) < minHealthyPast
-	return !isEarly && d.points[l].until(first.First).any(point.isAnswered)
+	return !isEarly && d.points[l].controlsFor(points{first}).until(first.First).any(point.isAnswered)
 }
 
 // withoutSteady removes the bad requests that their route has always had about as often. An episode of

@@ -177,8 +177,10 @@ func (w *world) add(h *hop, side string, latency time.Duration) {
 		r.protocol, r.verb, r.name, r.status = "tcp", "connect", "", h.connect
 	case h.status == "unanswered":
 		r.outcome, r.status = h.status, ""
-	case h.status == "", isOpaque:
-		r.outcome, r.status = "ok", ""
+	case isOpaque:
+		r.outcome, r.status = "unknown", ""
+	case h.status == "":
+		r.outcome, r.status = "ok", map[string]string{"grpc": "OK"}[r.protocol]
 	case h.status == "NXDOMAIN", r.protocol == "http" && h.status[0] == '4':
 		r.outcome = "ok"
 	}

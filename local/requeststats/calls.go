@@ -200,7 +200,7 @@ func (l *callList) count(r *requestcount.Row, k *requestcount.Key, isTurn bool) 
 	route, outcome := diagnosis.Route{Protocol: k.Protocol, Operation: k.Operation, Name: k.Name}, diagnosis.Classify(k)
 	key := Call{
 		Dependency: l.catalog.peerOf(k), Protocol: k.Protocol, Title: route.Title(), Result: describeResult(route, k.Status, outcome),
-		Failed: outcome != diagnosis.Succeeded && outcome != diagnosis.Undecoded, Averaged: isTurn, outcome: outcome,
+		Failed: !slices.Contains(notFailed, outcome), Averaged: isTurn, outcome: outcome,
 		leg: l.legOf(k), isSetup: isProxysOwn(k),
 	}
 	calls, n, start, end := l.ended, uint64(1), r.Start(), r.Start().Add(r.Latency())
@@ -224,6 +224,8 @@ func (l *callList) count(r *requestcount.Row, k *requestcount.Key, isTurn bool) 
 	c.start, c.end = earliest(c.start, start), latest(c.end, end)
 }
 
+var notFailed = []diagnosis.Outcome{diagnosis.Succeeded, diagnosis.Unknown, diagnosis.Undecoded}
+
 func describeResult(route diagnosis.Route, status string, outcome diagnosis.Outcome) string {
 	switch {
 	case outcome == diagnosis.Waiting:
@@ -232,6 +234,8 @@ func describeResult(route diagnosis.Route, status string, outcome diagnosis.Outc
 		return "no answer"
 	case outcome == diagnosis.Undecoded:
 		return "not decoded"
+	case outcome == diagnosis.Unknown:
+		return "outcome not known"
 	case outcome == diagnosis.Succeeded && !route.HTTP():
 		return "ok"
 	}

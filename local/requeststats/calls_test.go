@@ -62,7 +62,7 @@ func TestReadCalls(t *testing.T) {
 	},
 		"db INSERT INTO t: unique violation, 1 in 1ms", "db COMMIT: in failed sql transaction, 1 in 1ms", "db UPDATE stuck: still waiting, 1 in 3.4s",
 		"stock GET /own: HTTP 404, 1 in 1ms", "dns A typo: no such name, 1 in 1ms",
-		"db UPDATE slow: ok, 1 in 2s", "db SELECT ?: ok, 40 in 40ms", "mongo unnamed requests: ok, 3 in 3ms")
+		"db UPDATE slow: ok, 1 in 2s", "db SELECT ?: ok, 40 in 40ms", "mongo unnamed requests: outcome not known, 3 in 3ms")
 
 	later := Served{Namespace: "shop", Pod: "api-1", Start: start.Add(30 * time.Second), End: start.Add(31 * time.Second)}
 	node.Store.RecordGap(Module, store.Gap{Cause: store.CauseKernel, From: later.Start, To: later.End})

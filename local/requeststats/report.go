@@ -33,8 +33,12 @@ type Report struct {
 	Buckets []Bucket `json:"buckets,omitempty"`
 	// Causes is empty if no fault was found. The most urgent comes first.
 	Causes []diagnosis.Cause `json:"causes"`
-	// Observations has the bad requests that belong to no cause. All is well only if both lists are empty.
+	// Observations has the bad requests that belong to no cause.
 	Observations []diagnosis.Observation `json:"observations,omitempty"`
+	// Unknown has the requests whose outcome is not known, and LacksRows is set if others were not counted at all.
+	// All is well only if these and the two lists above are empty.
+	Unknown   []Unknown `json:"unknown,omitempty"`
+	LacksRows bool      `json:"lacksRows,omitempty"`
 	// HidesTLS is set if workloads use TLS, and the nodes are not set to read the requests inside it.
 	HidesTLS bool `json:"hidesTLS,omitempty"`
 	// Warnings name each way in which the numbers are incomplete or estimated. Callers
@@ -44,10 +48,12 @@ type Report struct {
 
 // Stats describes a set of requests.
 type Stats struct {
-	// Requests includes Errors and Unanswered, but not Waiting or Undecoded.
+	// Requests includes Errors, Unanswered and Unknown, but not Waiting or Undecoded.
 	Requests   uint64 `json:"requests"`
 	Errors     uint64 `json:"errors"`
 	Unanswered uint64 `json:"unanswered"`
+	// Unknown counts the answers whose status or end was not read.
+	Unknown uint64 `json:"unknown"`
 	// Waiting counts the requests that are in progress, and have been for a second or more.
 	Waiting uint64 `json:"waiting"`
 	// Undecoded counts the rows of traffic that could not be read as requests.

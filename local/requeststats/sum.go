@@ -17,7 +17,9 @@ type sum struct {
 	// waits has the answered requests that have waited for work, and answered the others.
 	answered, waits                requestcount.Cell
 	unanswered, waiting, undecoded uint64
-	statuses, reasons              map[string]uint64
+	// unknown is the part of answered and waits whose outcome is not known.
+	unknown           uint64
+	statuses, reasons map[string]uint64
 }
 
 func (s *sum) add(k *requestcount.Key, c *requestcount.Cell) {
@@ -44,6 +46,9 @@ func (s *sum) add(k *requestcount.Key, c *requestcount.Cell) {
 		answered.Merge(c)
 	default:
 		answered.Merge(c)
+		if diagnosis.Classify(k) == diagnosis.Unknown {
+			s.unknown += c.Requests
+		}
 	}
 }
 
@@ -63,7 +68,7 @@ func (s *sum) stats(period time.Duration) Stats {
 		timed = &s.waits
 	}
 	stats := Stats{
-		Requests: s.requests(), Unanswered: s.unanswered, Waiting: s.waiting, Undecoded: s.undecoded,
+		Requests: s.requests(), Unanswered: s.unanswered, Unknown: s.unknown, Waiting: s.waiting, Undecoded: s.undecoded,
 		Statuses: sortCounts(s.statuses), Reasons: sortCounts(s.reasons),
 		P50: timed.Percentile(0.5), P90: timed.Percentile(0.9), P99: timed.Percentile(0.99), Max: timed.Max,
 	}

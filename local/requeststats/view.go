@@ -299,15 +299,10 @@ func (r *Report) noteTLS(sources []rows.Source) {
 
 // warnOfUndecoded names the workloads whose numbers lack a noticeable part of their requests.
 func (r *Report) warnOfUndecoded(namespace string) {
-	// Each connection that is older than the recording can cost a request or two. So a warning needs
-	// minUndecoded requests, and one in every undecodedEvery.
-	const minUndecoded, undecodedEvery = 10, 20
-	// Traffic in one direction, such as a stream of logs, has no requests that could be missing.
-	hidesRequests := func(c Count) bool { return c.Status != "encrypted" && c.Status != "unknown protocol" }
 	var names []string
 	for _, w := range r.Workloads {
-		reasons := slicesx.Filter(slices.Concat(w.Served.Reasons, w.Calls.Reasons), hidesRequests)
-		if len(reasons) > 0 && reasons[0].Count >= max(minUndecoded, (w.Served.Requests+w.Calls.Requests)/undecodedEvery) {
+		reasons := slicesx.Filter(slices.Concat(w.Served.Reasons, w.Calls.Reasons), func(c Count) bool { return hidesRequests(c.Status) })
+		if len(reasons) > 0 && w.isNoticeable(reasons[0].Count) {
 			names = append(names, fmt.Sprintf("%s (%s)", w.NameIn(namespace), reasons[0].Status))
 		}
 	}

@@ -345,6 +345,7 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 		}
 	}
 	w.addTables(r, all, start, proxies.meshed)
+	r.Unknown, r.LacksRows = w.listUnknown(all, start), w.lacksRows
 	return r
 }
 

@@ -45,7 +45,7 @@ columns:
   - {name: statement, type: "text[4096]", description: SQL without literals and comments}
   - {name: status, type: "text[64]", description: "Such as 200, UNAVAILABLE, 23505, NXDOMAIN or ECONNREFUSED; for undecoded traffic, the reason"}
   - {name: http_status, type: u16, description: The status of an HTTP or FastCGI response as a number}
-  - {name: outcome, type: "text[16]", description: "ok, error, unanswered or undecoded"}
+  - {name: outcome, type: "text[16]", description: "ok, error, unanswered, unknown (a response whose status or end was not read) or undecoded"}
   - {name: latency, type: duration, description: "Until the response's last byte was written or read, or the request was given up; includes queued"}
   - {name: queued, type: duration, description: "How long the request, or at a client the response, lay in the socket before the process read it"}
   - {name: request_bytes, type: u64, unit: bytes}

@@ -53,7 +53,8 @@ type Key struct {
 // are told apart only by their peer. It does not depend on names that a reader may not see.
 func (k *Key) CallID() uint32 {
 	parts := []string{k.Peer.String(), k.PeerHost}
-	if k.Outcome != "ok" || k.Status == "NXDOMAIN" || strings.HasPrefix(k.Status, "4") {
+	isPlain := k.Outcome == "ok" || k.Outcome == "unknown"
+	if !isPlain || k.Status == "NXDOMAIN" || strings.HasPrefix(k.Status, "4") {
 		parts = append(parts, k.Operation, k.Name, k.Status, k.Outcome)
 	}
 	hash := fnv.New32a()

@@ -600,7 +600,7 @@ func TestRequestsTurns(t *testing.T) {
 		wait.Until(t, "the connection has had turns for a while", func() bool {
 			client.pass(server, record)
 			server.pass(client, record)
-			return len(where(module.rows(), "outcome", "ok")) > 0
+			return len(where(module.rows(), "outcome", "unknown")) > 0
 		})
 		client.pass(server, record)
 		wait.Until(t, "both sides wait", func() bool { return len(module.table("waited")) >= 2 })
@@ -608,7 +608,7 @@ func TestRequestsTurns(t *testing.T) {
 		client.close()
 		server.close()
 		rows := module.stop()
-		wantDistinct(t, where(rows, "outcome", "ok"), "side protocol operation", "client tls -", "server tls -")
+		wantDistinct(t, where(rows, "outcome", "unknown"), "side protocol operation", "client tls -", "server tls -")
 		wantRows(t, where(rows, "outcome", "unanswered"), "side protocol", "client tls", "server tls")
 	})
 }

@@ -300,7 +300,7 @@ func TestTLSIsOffByDefault(t *testing.T) {
 	for _, p := range []*peer{client, server} {
 		wait.Until(t, "the traffic is counted", func() bool { return len(where(module.rows(), "pid", p.cmd.Process.Pid)) > 0 })
 	}
-	wantDistinct(t, where(module.stop(), "outcome", "ok"), "protocol operation", "tls -")
+	wantDistinct(t, where(module.stop(), "outcome", "unknown"), "protocol operation", "tls -")
 }
 
 // What the probes miss has only its turns: the start of a connection, or a whole program.
@@ -337,7 +337,7 @@ func TestTLSUndecoded(t *testing.T) {
 		return err
 	}))
 	wait.Until(t, "the traffic is counted", func() bool { return len(where(own.rows(), "peer_port", 443)) > 0 })
-	wantDistinct(t, where(own.stop(), "peer_port", 443), tlsColumns, "client tls false - - ok 127.0.0.1")
+	wantDistinct(t, where(own.stop(), "peer_port", 443), tlsColumns, "client tls false - - unknown 127.0.0.1")
 }
 
 func TestTLSLaterPrograms(t *testing.T) {

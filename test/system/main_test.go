@@ -24,6 +24,9 @@ func TestMain(m *testing.M) {
 	if os.Getenv(faultyShopEnv) != "" {
 		runFaultyShop(os.Args[1:])
 	}
+	if os.Getenv(protocolEnv) != "" {
+		runProtocol(os.Args[1:])
+	}
 	if os.Getenv(storyEnv) != "" {
 		serveOrders(os.Args[1], os.Args[2], os.Args[3])
 	}

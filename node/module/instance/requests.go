@@ -207,7 +207,7 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 	} else {
 		b = rowset.AppendNumber(b, uint64(r.HTTPStatus))
 	}
-	b = rowset.AppendBytesOrNull(b, string(r.Outcome))
+	b = rowset.AppendBytesOrNull(b, r.Outcome.String())
 	if r.Outcome == requests.Undecoded {
 		b = rowset.AppendNull(rowset.AppendNull(b))
 	} else {

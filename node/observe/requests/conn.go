@@ -120,6 +120,7 @@ func (c *conn) endConnect(now time.Duration) {
 		if c.connect.Protocol == "tls" {
 			c.setEnd(&c.connect.Request, now)
 		}
+		c.connect.succeed()
 		c.tracker.report(c.connect, now)
 	}
 	c.connect = nil

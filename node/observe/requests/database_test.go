@@ -78,7 +78,7 @@ func TestPostgresTLS(t *testing.T) {
 	tr.response(serverHello)
 	tr.request(finishedAndData)
 	tr.end()
-	tr.want("tls -> ok")
+	tr.want("tls -> unknown")
 
 	tr = newTrace(t, Client)
 	tr.request(pg(t, &pgproto3.SSLRequest{}))

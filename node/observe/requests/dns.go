@@ -200,6 +200,7 @@ func (l *lookup) setResult(code dnsmessage.RCode, asked time.Duration) {
 	if code <= dnsmessage.RCodeRefused {
 		l.Status = dns.RcodeToString[int(code)]
 	}
+	l.succeed()
 	if code != dnsmessage.RCodeSuccess && code != dnsmessage.RCodeNameError {
 		l.Outcome = Error
 	} else if asked-l.Time >= retryDelay {

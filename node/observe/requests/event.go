@@ -108,19 +108,27 @@ const (
 )
 
 // An Outcome classifies the end of a request.
-type Outcome string
+type Outcome uint8
 
 // Outcomes.
 const (
-	OK Outcome = "ok"
+	// Unknown means that there was a response, but that its status or its end was not read. A decoder
+	// must find evidence for any other outcome.
+	Unknown Outcome = iota
+	OK
 	// Error is a 5xx status, a gRPC code other than OK, an error response of a database,
 	// a failed connect or TLS handshake, or a DNS query that failed or needed a retry.
-	Error Outcome = "error"
+	Error
 	// Unanswered means that the connection or stream ended first, or that a DNS query was given up.
-	Unanswered Outcome = "unanswered"
-	// Undecoded means that the outcome is unknown. The status says why.
-	Undecoded Outcome = "undecoded"
+	Unanswered
+	// Undecoded means that not even the response was found. The status says why.
+	Undecoded
 )
+
+var outcomeNames = [...]string{Unknown: "unknown", OK: "ok", Error: "error", Unanswered: "unanswered", Undecoded: "undecoded"}
+
+// String returns the value of the column outcome.
+func (o Outcome) String() string { return outcomeNames[o] }
 
 // Statuses of [Undecoded] requests.
 const (

@@ -45,7 +45,7 @@ func (o *origin) newRequest(protocol string, start time.Duration) (r Request) {
 // initRequest is newRequest without a copy. r must be zero.
 func (o *origin) initRequest(r *Request, protocol string, start time.Duration) {
 	o.setStart(r, start)
-	r.Protocol, r.Outcome = protocol, OK
+	r.Protocol = protocol
 	r.PID, r.Cgroup, r.Command, r.Weight = o.pid, o.cgroup, o.command, o.weight
 	r.Side, r.TLS, r.Peer, r.PeerHost = o.side, o.tls, o.peer, o.host
 }
@@ -83,6 +83,10 @@ type exchange struct {
 	// auxiliary marks a login or another step that gets a row only if it fails.
 	auxiliary bool
 	reported  bool
+	// hasEndMark is set if the protocol marks the end of a streaming response.
+	hasEndMark bool
+	// lacksEnd is set while the rest of a long response passes without being captured.
+	lacksEnd bool
 	// statementSize is the statement's part of the connection's memory use, in bytes.
 	statementSize int
 
@@ -110,6 +114,20 @@ const (
 
 func (x *exchange) fail(status string) { x.Status, x.Outcome = status, Error }
 
+// succeed notes evidence of a success. An error that was seen before it stands.
+func (x *exchange) succeed() {
+	if x.Outcome == Unknown {
+		x.Outcome = OK
+	}
+}
+
+// missEnd notes that the response has stopped short. Either side may have given up.
+func (x *exchange) missEnd() {
+	if x.Outcome == OK {
+		x.Outcome = Unknown
+	}
+}
+
 // report emits x, unless that has happened before.
 func (t *Tracker) report(x *exchange, end time.Duration) {
 	// An auxiliary step without a name is nothing that the application asked for.
@@ -134,6 +152,9 @@ func (t *Tracker) reportUndecoded(x *exchange, why string) {
 
 // reportCutOff emits x, whose connection ended now. lastByte is the time of the latest response.
 func (t *Tracker) reportCutOff(x *exchange, lastByte, now time.Duration) {
+	if x.hasEndMark {
+		x.missEnd()
+	}
 	if x.wait == streaming || x.Outcome == Error {
 		t.report(x, lastByte)
 	} else {

@@ -225,6 +225,7 @@ func (c *fastCGICodec) scanHeader(x *exchange, b []byte) {
 		if status >= 100 && status < len(httpStatuses) {
 			x.setHTTPStatus(status)
 			x.step, x.wait = cgiBody, streaming
+			x.hasEndMark = true
 		}
 	}
 }

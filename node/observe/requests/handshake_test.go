@@ -16,7 +16,7 @@ var finishedAndData = tlsRecord(tlsData, 53) + tlsRecord(tlsData, 100)
 
 func TestHandshake(t *testing.T) {
 	const expired, refusal, failed = "\x15\x03\x03\x00\x02\x02\x2d", "\x15\x03\x03\x00\x02\x02\x28", "tls handshake -> error "
-	const unused, used, lost = "tls -> undecoded encrypted", "tls -> ok", "lost"
+	const unused, used, lost = "tls -> undecoded encrypted", "tls -> unknown", "lost"
 	change, alert13, finished13 := tlsRecord(tlsChangeCipher, 1), tlsRecord(tlsData, 19), tlsRecord(tlsData, 53)
 	finished12 := tlsRecord(tlsHandshake, 37) + change + tlsRecord(tlsHandshake, 40)
 	for name, c := range map[string]struct {
@@ -72,7 +72,7 @@ func TestAcceptedConnectionIsNoCall(t *testing.T) {
 	tr.response(clientHello)
 	tr.request(serverHello)
 	tr.end()
-	if r := tr.want("tls -> ok")[0]; r.Side != Server || r.Peer.Port() != 0 {
+	if r := tr.want("tls -> unknown")[0]; r.Side != Server || r.Peer.Port() != 0 {
 		t.Errorf("got a row of a %v with the peer %v, want a server and no port", r.Side, r.Peer)
 	}
 }

@@ -202,7 +202,7 @@ func (h *httpCodec) response(in *input) {
 		}
 	case x.Status != "" && s.Part() != http1.Header && !s.HasLength():
 		// A body of unknown length may go on indefinitely.
-		x.wait = streaming
+		x.wait, x.hasEndMark = streaming, !s.EndsAtClose()
 	}
 }
 
@@ -240,6 +240,7 @@ var httpStatuses = func() (texts [1000]string) {
 // setHTTPStatus records a status of three digits.
 func (x *exchange) setHTTPStatus(status int) {
 	x.Status, x.HTTPStatus = httpStatuses[status], uint16(status)
+	x.succeed()
 	if status >= 500 {
 		x.Outcome = Error
 	}

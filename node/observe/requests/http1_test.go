@@ -111,7 +111,7 @@ func TestUnanswered(t *testing.T) {
 
 func TestEndOfConnection(t *testing.T) {
 	for response, want := range map[string]string{
-		chunkedHead + "1\r\na\r\n":                       "ok 200",
+		chunkedHead + "1\r\na\r\n":                       "unknown 200",
 		"HTTP/1.0 200 OK\r\n\r\nuntil the end":           "ok 200",
 		"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab": "unanswered 200",
 		"HTTP/1.1 502 No\r\nContent-Length: 9\r\n\r\nab": "error 502",

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"maps"
 	"math"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -332,8 +333,8 @@ func (x *exchange) setGRPC() {
 	if isGRPCPath(x.Route) {
 		x.Operation = x.Route[strings.LastIndexByte(x.Route, '/')+1:]
 	}
-	if x.Outcome == OK {
-		x.Status = ""
+	if x.Outcome != Error {
+		x.Status, x.Outcome = "", Unknown // only the trailers tell
 	}
 }
 
@@ -387,10 +388,14 @@ func setStreamStatus(x *exchange, h *headers, status int, last bool) {
 		}
 	case status > 200 && status < 1000 && grpc:
 		x.fail(httpStatuses[status]) // from a proxy
-	case grpc && last && !h.incomplete && x.Outcome == OK:
+	case grpc && last && !h.incomplete && x.Outcome == Unknown:
 		x.fail(grpcCodes[2])
 	case !grpc && status >= 200 && status < 1000:
 		x.setHTTPStatus(status)
+	}
+	// A call of gRPC that fails at once has the status 200 too.
+	if x.step == streamMaybeGRPC && last && h.incomplete && h.contentType == "" && status == http.StatusOK {
+		x.Status, x.Outcome = "", Unknown
 	}
 }
 
@@ -421,6 +426,9 @@ func (d *http2Decoder) reset(x *exchange, dir direction, code http2.ErrCode, now
 	benign := code == http2.ErrCodeNo || (dir == toServer && code == http2.ErrCodeCancel)
 	switch {
 	case benign && x.wait == streaming:
+		if dir == toClient {
+			x.missEnd()
+		}
 		d.conn.tracker.report(x, now)
 	case dir == toServer && x.wait != streaming:
 		// The client has given up.
@@ -445,6 +453,7 @@ func (d *http2Decoder) waiting(since time.Duration, visit func(*exchange)) {
 func (d *http2Decoder) close(now time.Duration) {
 	for _, x := range d.streams {
 		if x.wait == streaming {
+			x.missEnd()
 			d.conn.tracker.report(x, now)
 		} else {
 			d.conn.tracker.reportUnanswered(x, now)

@@ -106,7 +106,7 @@ func TestHTTP2MissedTable(t *testing.T) {
 		exchange(5, "/old", "200")
 		exchange(7, "/new", "503")
 		exchange(9, "/new", "502")
-		tr.want("http2 GET /new -> error 502", "http2 GET -> ok 200", "http2 GET /new -> ok", "http2 GET /new -> error 502")
+		tr.want("http2 GET /new -> error 502", "http2 GET -> ok 200", "http2 GET /new -> unknown", "http2 GET /new -> error 502")
 
 		// These move /new away from the index that it had.
 		tr.offsets[toServer] += uint64(len(client.get(11, "/a") + client.get(13, "/b")))
@@ -146,7 +146,7 @@ func TestOldGRPCChannel(t *testing.T) {
 		call("/etcdserverpb.KV/Range", fail)
 		call("/etcdserverpb.KV/Range", succeed)
 		const known = "grpc Range /etcdserverpb.KV/Range -> "
-		for _, r := range tr.want("grpc -> ok", "grpc -> error OUT_OF_RANGE", known+"error OUT_OF_RANGE", known+"ok") {
+		for _, r := range tr.want("grpc -> unknown", "grpc -> error OUT_OF_RANGE", known+"error OUT_OF_RANGE", known+"unknown") {
 			if r.Latency != time.Millisecond || r.HTTPStatus != 0 {
 				t.Errorf("got the latency %v and the HTTP status %d", r.Latency, r.HTTPStatus)
 			}

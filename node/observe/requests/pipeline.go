@@ -156,6 +156,7 @@ func (p *pipeline) decodeResponses(in *input) {
 			ended := p.codec.skim(x, in.data) && in.unseen == 0
 			x.ResponseBytes += in.drop()
 			if ended {
+				x.lacksEnd = false
 				p.finish(in.time)
 			}
 		default:
@@ -237,10 +238,15 @@ func (p *pipeline) finish(end time.Duration) {
 		return
 	}
 	p.misled = false
+	if p.protocol == "redis" || (p.isSQL() && !x.lacksEnd) {
+		x.succeed() // these have no status but an error, which SQL can also send after some rows
+	}
 	p.conn.setEnd(&x.Request, end)
 	p.conn.tracker.report(x, end)
 	p.pop()
 }
+
+func (p *pipeline) isSQL() bool { return p.protocol == "postgres" || p.protocol == "mysql" }
 
 func (p *pipeline) pop() {
 	x := p.head()
@@ -320,6 +326,7 @@ func (p *pipeline) badResponse(r result, in *input, known bool) {
 	n := in.drop()
 	if r == hidden && known && p.pending() == 1 && p.paired {
 		p.head().ResponseBytes += n
+		p.head().lacksEnd = true
 		p.blind = true
 		return
 	}

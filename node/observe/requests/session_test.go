@@ -191,10 +191,8 @@ func checkTruthful(t *testing.T, what string, rows []Request, want []string) (de
 		if r.Statement == "" && (r.Operation == "EXECUTE" || r.Operation == "QUERY") {
 			request = r.Protocol
 		}
-		// The status of HTTP/2 and FastCGI may be unknown too.
-		unknownStatus := (r.Protocol == "http2" || r.Protocol == "fastcgi") && result == "ok"
 		next := slices.IndexFunc(want, func(w string) bool {
-			return strings.HasPrefix(w, request) && (unknownStatus || strings.HasSuffix(w, " -> "+result))
+			return strings.HasPrefix(w, request) && (r.Outcome == Unknown || strings.HasSuffix(w, " -> "+result))
 		})
 		if next < 0 {
 			t.Errorf("%s: wrong row %q in\n%s", what, line, strings.Join(describe(rows), "\n"))
@@ -248,8 +246,6 @@ func TestOldConnections(t *testing.T) {
 
 func TestShortCapture(t *testing.T) {
 	eachSession(t, func(t *testing.T, side Side, segments []segment, want []string) {
-		// From this length on, the errors of the recordings are captured. One that follows
-		// uncaptured rows in one call cannot be seen.
 		for limit := 128; limit < 700; limit++ {
 			tr := newTrace(t, side)
 			for _, s := range segments {

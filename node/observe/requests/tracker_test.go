@@ -67,7 +67,7 @@ func TestUndecodable(t *testing.T) {
 			tr.add(Close)
 		}
 		tr.wait(unreadInterval)
-		if r := tr.want("tls -> ok")[0]; r.Weight != 3 || r.RequestBytes != 172 || r.ResponseBytes != 1109 {
+		if r := tr.want("tls -> unknown")[0]; r.Weight != 3 || r.RequestBytes != 172 || r.ResponseBytes != 1109 {
 			t.Errorf("got %d turns of %d and %d bytes, want 3 of 172 and 1109", r.Weight, r.RequestBytes, r.ResponseBytes)
 		}
 
@@ -79,7 +79,7 @@ func TestUndecodable(t *testing.T) {
 			t.Errorf("the advice is %d, want CaptureNothing", tr.advice)
 		}
 		tr.end()
-		if r := tr.want("unknown -> ok")[0]; r.Weight != maxOpaqueTurns || r.Latency != time.Millisecond {
+		if r := tr.want("unknown -> unknown")[0]; r.Weight != maxOpaqueTurns || r.Latency != time.Millisecond {
 			t.Errorf("got %d turns of %v, want %d of 1ms", r.Weight, r.Latency, maxOpaqueTurns)
 		}
 	})

@@ -20,7 +20,7 @@ func TestQueued(t *testing.T) {
 		"http GET /a -> ok 200":          {get("/a"), reply("200")},
 		"http2 GET /a -> ok 200":         {http2.ClientPreface + client.get(1, "/a"), server.headers(1, true, ":status=200")},
 		"postgres SELECT SELECT ? -> ok": {pg(t, &pgproto3.Query{String: "SELECT 1"}), pg(t, &pgproto3.ReadyForQuery{TxStatus: 'I'})},
-		"unknown -> ok":                  {"get key\r\n", "END\r\n"},
+		"unknown -> unknown":                  {"get key\r\n", "END\r\n"},
 	} {
 		bothSides(t, func(t *testing.T, tr *trace) {
 			start := tr.event.Time + time.Millisecond
@@ -171,7 +171,7 @@ func TestCompressedMySQL(t *testing.T) {
 			tr.response("\x0b\x00\x00\x01\x00\x00\x00\x07\x00\x00\x01\x00\x00\x00\x02\x00\x00\x00")
 		}
 		tr.end()
-		tr.want("unknown -> ok")
+		tr.want("unknown -> unknown")
 	})
 }
 
@@ -214,7 +214,7 @@ func TestTurnWithoutReply(t *testing.T) {
 		// The client does not wait before it sends more.
 		tr.play("2s > 2s > 2s", func() { tr.wantWaiting("1 tls") })
 		tr.end()
-		if got, want := outcomes(), "ok 13s;unanswered 6s;"; got != want {
+		if got, want := outcomes(), "unknown 13s;unanswered 6s;"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	})
@@ -225,7 +225,7 @@ func TestFirstMessageWithoutReply(t *testing.T) {
 	tr.request("get key\r\n")
 	tr.response("END\r\n")
 	tr.end()
-	tr.want("unknown -> ok")
+	tr.want("unknown -> unknown")
 
 	tr.offsets = [2]uint64{}
 	tr.request("get key\r\n")

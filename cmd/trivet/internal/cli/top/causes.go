@@ -45,6 +45,8 @@ func (p *page) writeObservations(w *writer, limit int) {
 	switch {
 	case len(p.Observations) > 0:
 		w.paragraph(yellow, "", "Some requests failed, are waiting or take long. It is not known whether that is a fault:")
+	case len(p.Unknown) > 0 || p.LacksRows:
+		w.paragraph(yellow, "", "No fault is seen now, but the recording does not show everything:")
 	case len(p.Causes) > 0:
 		w.paragraph(green, "", "No fault is going on now.")
 	default:
@@ -54,6 +56,13 @@ func (p *page) writeObservations(w *writer, limit int) {
 		w.paragraph(plain, "  ", "in "+p.name(o.Workload)+", "+o.Summary)
 	}
 	w.omitted(len(p.Observations) - limit)
+	for _, u := range p.Unknown[:min(len(p.Unknown), limit)] {
+		w.paragraph(plain, "  ", "in "+p.name(u.Workload)+", "+u.Summary())
+	}
+	w.omitted(len(p.Unknown) - limit)
+	if p.LacksRows {
+		w.paragraph(plain, "  ", "a node has not recorded or delivered all of this period")
+	}
 }
 
 func (p *page) writeSummary(w *writer, c diagnosis.Cause) {

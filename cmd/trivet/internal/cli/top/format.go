@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"trivet/local/diagnosis"
+	"trivet/local/requeststats"
 )
 
 // formatRate, formatShare and formatLatency leave a cell empty if there were no requests.
@@ -21,6 +22,14 @@ func formatShare(part, whole uint64) string {
 		return ""
 	}
 	return diagnosis.FormatShare(float64(part) / float64(whole))
+}
+
+// formatFailures returns the share of n failures in the requests of s, or "?" if a zero would rest on no status.
+func formatFailures(n uint64, s requeststats.Stats) string {
+	if n == 0 && s.IsMostlyUnknown() {
+		return "?"
+	}
+	return formatShare(n, s.Requests)
 }
 
 func formatLatency(d time.Duration) string {

@@ -213,11 +213,13 @@ func statsColumns(heading string, screen int, lines []line) []render.Column[line
 		width = max(screen-statsWidth, minName)
 	}
 	anyWaits := slices.ContainsFunc(lines, func(l line) bool { return l.Waiting > 0 })
+	anyUnknown := slices.ContainsFunc(lines, func(l line) bool { return l.Unknown > 0 })
 	return []render.Column[line]{
 		{Name: heading, MaxWidth: width, Value: func(l line) string { return l.name }},
 		{Name: "REQ/S", Value: func(l line) string { return formatRate(l.Rate) }},
 		{Name: "REQUESTS", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Requests) }},
-		{Name: "ERRORS", Value: func(l line) string { return formatShare(l.Errors, l.Requests) }},
+		{Name: "ERRORS", Value: func(l line) string { return formatFailures(l.Errors, l.Stats) }},
+		{Name: "UNKNOWN", Wide: !anyUnknown, Value: func(l line) string { return formatShare(l.Unknown, l.Requests) }},
 		{Name: "UNANSWERED", Value: func(l line) string { return formatShare(l.Unanswered, l.Requests) }},
 		{Name: "WAITING", Wide: !anyWaits, Value: func(l line) string { return render.OptionalNumber(l.Waiting) }},
 		{Name: "UNDECODED", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Undecoded + l.calls.Undecoded) }},
@@ -230,7 +232,7 @@ func statsColumns(heading string, screen int, lines []line) []render.Column[line
 
 var callColumns = []render.Column[line]{
 	{Name: "CALLS/S", Value: func(l line) string { return formatRate(l.calls.Rate) }},
-	{Name: "FAILED CALLS", Value: func(l line) string { return formatShare(l.calls.Errors+l.calls.Unanswered, l.calls.Requests) }},
+	{Name: "FAILED CALLS", Value: func(l line) string { return formatFailures(l.calls.Errors+l.calls.Unanswered, l.calls) }},
 }
 
 // style colors a line by what its numbers show.

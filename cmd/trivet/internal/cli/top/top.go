@@ -110,6 +110,10 @@ func (c *command) run(ctx context.Context, hasPeriod bool) error {
 	if slices.ContainsFunc(page.Warnings, func(w rows.Warning) bool { return w.Kind == rows.WarningNode }) {
 		return render.PartialFailuref("the result is incomplete, because a node did not answer")
 	}
+	if page.MayHideFault() {
+		return render.PartialFailuref("the result is incomplete, because many statuses could not be read").
+			WithHint("the calls on an older HTTP/2 or gRPC connection can be read once its caller reconnects or restarts")
+	}
 	return nil
 }
 

@@ -186,6 +186,21 @@ func TestShowsFailureWithoutFault(t *testing.T) {
 	}
 }
 
+func TestUnknownOutcomesAreNoSuccess(t *testing.T) {
+	fx, n := newFixture(t)
+	m := n.StartRequests()
+	addEach(m, time.Now(), 120, row{Workload: "shop/stock", Protocol: "grpc", Outcome: "unknown"}, nil)
+	addEach(m, time.Now(), 120, row{Workload: "shop/vault", Protocol: "tls", Outcome: "unknown"}, nil)
+	// What trivet never reads is told, but is no failure of the command.
+	wantMatches(t, fx, "top vault", `^  in vault, the outcome of 120 requests is not known: the traffic is encrypted`)
+	out, _, code := fx.Run("top", "stock")
+	for _, want := range []string{`unnamed requests +\S+ +\? +100%`, `in stock, the outcome of 120 requests is not known: the status could not`} {
+		if !regexp.MustCompile(want).MatchString(out) || strings.Contains(out, "No problems") || code != render.ExitFailure {
+			t.Errorf("exit %d, want a partial failure and %s:\n%s", code, want, out)
+		}
+	}
+}
+
 func TestWaitsForStartingModule(t *testing.T) {
 	fx, n := newFixture(t)
 	fx.Manager.Change(func() {

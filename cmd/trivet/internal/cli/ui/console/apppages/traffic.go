@@ -36,6 +36,7 @@ type trafficView struct {
 
 	Urgent             excerpt[diagnosis.Cause]
 	Noticed            excerpt[diagnosis.Observation]
+	Unread             excerpt[requeststats.Unknown]
 	Served, Calls      excerpt[requeststats.Route]
 	Outgoing, Incoming excerpt[requeststats.Edge]
 	PodTraffic         excerpt[requeststats.Pod]
@@ -66,6 +67,7 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	v.Charts = drawCharts(v.Buckets, v.Total)
 	v.Urgent = takeFirst(v.Causes, maxCauses)
 	v.Noticed = takeFirst(v.Observations, maxCauses)
+	v.Unread = takeFirst(v.Unknown, maxCauses)
 	routeStats := func(r requeststats.Route) requeststats.Stats { return r.Stats }
 	edgeStats := func(e requeststats.Edge) requeststats.Stats { return e.Stats }
 	v.Served = takeUrgent(slicesx.Filter(v.Routes, requeststats.Route.Served), routeStats)

@@ -24,6 +24,7 @@ type workloadsView struct {
 	Graph        *graph // nil without requests
 	Urgent       excerpt[diagnosis.Cause]
 	Noticed      excerpt[diagnosis.Observation]
+	Unread       excerpt[requeststats.Unknown]
 	List         console.List[workloadRow]
 }
 
@@ -120,6 +121,8 @@ func (s *section) loadWorkloads(r *console.Request) (any, error) {
 			return isSelected[o.Workload] || slices.ContainsFunc(o.Callers(), func(e diagnosis.Endpoint) bool { return isSelected[e] })
 		})
 		v.Noticed = takeFirst(noticed, maxCauses)
+		unread := slicesx.Filter(v.Unknown, func(u requeststats.Unknown) bool { return isSelected[u.Workload] })
+		v.Unread = takeFirst(unread, maxCauses)
 	}
 	return v, nil
 }
