@@ -91,7 +91,8 @@ func NewMirror(o Observer) *Mirror {
 // to have sent nothing since the caller's last bytes.
 func JoinMirror(o Observer, callerSpokeLast bool) *Mirror {
 	m := NewMirror(o)
-	m.conn.protocol, m.seeking, m.state = opaque, true, Unproven
+	m.conn.protocol, m.seeking = opaque, true
+	m.state = Unproven
 	if callerSpokeLast {
 		m.last = callerSpoke
 	}

@@ -394,7 +394,8 @@ func setStreamStatus(x *exchange, h *headers, status int, last bool) {
 		x.setHTTPStatus(status)
 	}
 	// A call of gRPC that fails at once has the status 200 too.
-	if x.step == streamMaybeGRPC && last && h.incomplete && h.contentType == "" && status == http.StatusOK {
+	mayBeTrailers := last && h.incomplete && h.contentType == ""
+	if x.step == streamMaybeGRPC && mayBeTrailers && status == http.StatusOK {
 		x.Status, x.Outcome = "", Unknown
 	}
 }

@@ -4,8 +4,10 @@ package forward
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"math"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -175,7 +177,7 @@ func (a *Admission) apply() {
 		backlogErr = sockutil.SetBacklog(ln, backlog)
 	}
 	a.muted, a.backlog = muted, backlog
-	if err := cmp.Or(muteErr, backlogErr); err != nil {
+	if err := cmp.Or(muteErr, backlogErr); err != nil && !errors.Is(err, net.ErrClosed) {
 		a.pod.Logger.Warn("failed to limit the listener; retrying", "err", err)
 		a.backlog = 0
 	}

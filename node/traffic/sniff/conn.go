@@ -35,21 +35,15 @@ type conn struct {
 	// connection that a mesh has redirected.
 	hasInput bool
 	// accepted is set once the Handler has been asked for stream, which may be nil.
-	accepted bool
-	stream   Stream
-	// finished is set once the connection has ended. It is remembered, so that late copies of its
-	// segments are not taken for another connection.
-	finished   bool
+	accepted   bool
+	stream     Stream
 	lastPacket time.Time
 }
 
-// hasExpired reports whether to forget c would lose nothing.
-func (c *conn) hasExpired(now time.Time) bool {
-	idle := now.Sub(c.lastPacket)
+// isUnused reports whether to forget c would lose nothing.
+func (c *conn) isUnused() bool {
 	switch {
-	case c.finished:
-		return idle >= finishedLifetime
-	case c.accepted, idle < unusedLifetime:
+	case c.accepted:
 		return false
 	case c.Joined:
 		return c.LastSpeaker == UnknownSpeaker
@@ -61,10 +55,8 @@ func (c *conn) hasExpired(now time.Time) bool {
 func (c *conn) isReplacedBy(d Direction, p *packet) bool {
 	h := &c.halves[d]
 	switch {
-	case d == Input && c.hasOutput && !c.finished:
+	case d == Input && c.hasOutput:
 		return false // the server's answer will tell
-	case p.has(header.TCPFlagSyn) && d == Output && c.finished:
-		return true
 	case p.has(header.TCPFlagSyn):
 		return h.known && uint32(p.seq)+1 != c.Seq[d]
 	}
@@ -158,9 +150,10 @@ func (c *conn) beginOutput(p *packet) {
 	}
 	c.hasOutput, c.sent = true, p.seq
 	c.begin(Output, p.seq)
-	// A caller that lacks some of the earlier output may only be repeating a request that has been answered.
+	// A segment that does not acknowledge all earlier output may be a late copy of a request that has been
+	// answered, even on a connection that has ended.
 	if begun := in.listAtNext(); len(begun) > 0 && begun[0].has(header.TCPFlagAck) && begun[0].ack != p.seq {
-		c.table.heldBytes -= in.discard(earlier(p.ack, begun[0].end()))
+		c.table.heldBytes -= in.discard(p.ack)
 		c.Seq[Input], c.LastSpeaker = uint32(in.next), UnknownSpeaker
 	}
 }
@@ -257,16 +250,13 @@ func (c *conn) end(d Direction, reset bool, at time.Time) {
 	}
 }
 
-// finish closes the Stream and frees the held segments. It may be called again.
-func (c *conn) finish() {
-	for d := range c.halves {
-		for _, p := range c.halves[d].held {
+func (c *conn) close() {
+	for _, h := range c.halves {
+		for _, p := range h.held {
 			c.table.heldBytes -= p.heldBytes()
 		}
-		c.halves[d].held = nil
 	}
 	if c.stream != nil {
 		c.stream.Close()
 	}
-	c.stream, c.finished = nil, true
 }

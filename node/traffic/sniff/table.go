@@ -16,9 +16,6 @@ const (
 	maxConns = 1 << 16
 	// unusedLifetime is how long a connection is remembered that has nothing worth remembering.
 	unusedLifetime = 10 * time.Second
-	// finishedLifetime is how long one that has ended is remembered. It outlasts Linux's TIME_WAIT, in which
-	// the server still acknowledges late copies.
-	finishedLifetime = 70 * time.Second
 )
 
 type connKey struct{ caller, server endpoint }
@@ -58,10 +55,8 @@ func (t *table) add(p *packet) {
 		}
 		c = t.insert(key, p)
 	}
-	if c.finished {
-		c.lastPacket = p.time // a late copy also prolongs TIME_WAIT
-	} else if !c.add(d, p) {
-		c.finish()
+	if !c.add(d, p) {
+		t.remove(key)
 	}
 }
 
@@ -99,34 +94,24 @@ func (t *table) insert(key connKey, p *packet) *conn {
 func (t *table) evict() {
 	const candidates = 8
 	var victim connKey
-	var cheapest *conn
+	var oldest *conn
 	left := candidates
 	for key, c := range t.conns {
-		if cheapest == nil || c.isWorthLessThan(cheapest) {
-			victim, cheapest = key, c
+		if oldest == nil || !c.accepted || c.lastPacket.Before(oldest.lastPacket) {
+			victim, oldest = key, c
 		}
 		left--
-		if left == 0 || c.finished {
+		if left == 0 || !c.accepted {
 			break
 		}
 	}
 	t.remove(victim)
 }
 
-func (c *conn) isWorthLessThan(other *conn) bool {
-	switch {
-	case c.finished != other.finished:
-		return c.finished
-	case c.accepted != other.accepted:
-		return !c.accepted
-	}
-	return c.lastPacket.Before(other.lastPacket)
-}
-
 func (t *table) remove(key connKey) {
 	c := t.conns[key]
 	delete(t.conns, key)
-	c.finish()
+	c.close()
 }
 
 func (t *table) advance(p Progress) {
@@ -136,7 +121,7 @@ func (t *table) advance(p Progress) {
 	if p.Time.Sub(t.swept).Abs() >= unusedLifetime {
 		t.swept = p.Time
 		for key, c := range t.conns {
-			if c.hasExpired(p.Time) {
+			if c.isUnused() && p.Time.Sub(c.lastPacket) >= unusedLifetime {
 				t.remove(key)
 			}
 		}

@@ -112,7 +112,7 @@ func (c *command) run(ctx context.Context, hasPeriod bool) error {
 	}
 	if page.MayHideFault() {
 		return render.PartialFailuref("the result is incomplete, because many statuses could not be read").
-			WithHint("the calls on an older HTTP/2 or gRPC connection can be read once its caller reconnects or restarts")
+			WithHint("if they are on an HTTP/2 or gRPC connection from before the recording, restart its caller")
 	}
 	return nil
 }
