@@ -153,6 +153,7 @@ func (c *http1Conn) respondLocked(write func()) {
 func (c *http1Conn) copyResponseLocked(b *backend) {
 	ex, resp := c.pending[0], &b.resp
 	length, end, connection := resp.BodyLength(ex.head), endNotYet, ""
+	onlyBackendCloses := resp.Close && !ex.close && length != http1.UntilClose
 	switch {
 	case resp.IsInterim():
 		// The final response is still to come.
@@ -161,7 +162,7 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	case resp.Status == http.StatusSwitchingProtocols, ex.connect && resp.Status/100 == 2:
 		// The following bytes are no longer HTTP.
 		length, end = 0, endSplice
-	case b.diverted && resp.Close && !ex.close && length != http1.UntilClose && (c.shared || c.isNextWaitingLocked()):
+	case b.diverted && onlyBackendCloses && (c.shared || c.isNextWaitingLocked()):
 		// Others use the caller's connection too, so only the connection to the destination ends.
 		connection, b.spent = "keep-alive", true
 	case length == http1.UntilClose, (resp.Close || ex.close) && b.diverted:
