@@ -58,7 +58,7 @@ func ReadCaught(header *carrierv1.Caught, r io.Reader) (*Caught, error) {
 
 // Add stores c as a finished exchange and returns its ID.
 func (s *Store) Add(o Origin, c *Caught) uint64 {
-	o.Cluster = s.Cluster
+	o = s.completeOrigin(o)
 	h := c.header
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -94,7 +94,7 @@ func (s *Store) takeChange(id uint64) (snapshot, bool) {
 // Decode reads a result of [Store.Encode]. Without withBody, it stops before the bodies.
 func Decode(r io.Reader, withBody bool) (*Exchange, error) {
 	in := bufio.NewReader(r)
-	line, _ := in.ReadSlice('\n') // an incomplete line does not parse
+	line, _ := in.ReadBytes('\n') // an incomplete line does not parse
 	var v envelope
 	err := json.Unmarshal(line, &v)
 	// A newer version explains a member of another type.

@@ -41,6 +41,16 @@ type Origin struct {
 	Dial func(context.Context) (net.Conn, error) `json:"-"`
 	// ReplayOf names the exchange that this one repeats, if any.
 	ReplayOf string
+	// Masking is [Store.Masking], or that of the exchange that this one repeats.
+	Masking Masking `json:",omitzero"`
+}
+
+// Masking is what the user has said about the credentials in an exchange. It applies wherever that is shown or exported.
+type Masking struct {
+	// Fields has the names of further headers, parameters and fields that hold credentials.
+	Fields []string `json:"fields,omitempty"`
+	// Routes has the paths that the user has asked for. Their segments are no credentials.
+	Routes []string `json:"routes,omitempty"`
 }
 
 // Timing holds the times of an exchange at the local process, or at the pod that caught it.

@@ -11,8 +11,16 @@ type Recorder struct {
 
 // NewRecorder returns a Recorder for a connection.
 func (s *Store) NewRecorder(o Origin) *Recorder {
+	return &Recorder{s, s.completeOrigin(o)}
+}
+
+// completeOrigin returns o with what holds for all exchanges of s.
+func (s *Store) completeOrigin(o Origin) Origin {
 	o.Cluster = s.Cluster
-	return &Recorder{s, o}
+	if o.ReplayOf == "" {
+		o.Masking = s.Masking
+	}
+	return o
 }
 
 var newline = []byte("\n")

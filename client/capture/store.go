@@ -72,6 +72,8 @@ func (e *slot) message(response bool) *rawMessage {
 type Store struct {
 	// Cluster names the cluster from which the requests come. Set it before the first use.
 	Cluster string
+	// Masking applies to the exchanges that are not replays. Set it before the first use.
+	Masking Masking
 
 	mu             sync.Mutex         // guards the remaining fields
 	slots          [MaxExchanges]slot // by ID modulo the length

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/client"
+	"trivet/client/capture"
 	"trivet/local/files"
 	"trivet/local/network/sidecar"
 	"trivet/local/runsession"
@@ -59,6 +60,8 @@ type Config struct {
 	Settings string
 	// NoCapture keeps no requests for replay and the console.
 	NoCapture bool
+	// Masking applies to the requests that are kept.
+	Masking capture.Masking
 	// HasTimeout is set if the user has limited the start, which then does not wait for a workload's first pod.
 	HasTimeout bool
 }

@@ -132,7 +132,7 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	rt.records.EndAbandoned(ctx, rt.Pool)
 	var store *capture.Store
 	if !rt.cfg.NoCapture {
-		store = &capture.Store{Cluster: c.DescribeCluster()}
+		store = &capture.Store{Cluster: c.DescribeCluster(), Masking: rt.cfg.Masking}
 	}
 	s, err := client.OpenSession(ctx, rt.Pool, client.SessionOptions{
 		Name: rt.cfg.UserName, Version: build.Version, Namespace: c.Namespace,

@@ -54,6 +54,8 @@ type Spec struct {
 	Filter client.HTTPFilter
 	// KeepAll is set if the caller saves the matches to a file, whose masked values the history must then keep.
 	KeepAll bool
+	// Masking applies to the matches.
+	Masking capture.Masking
 	// Reconnect is as in [client.InterceptSpec].
 	Reconnect bool
 	// Catch holds the conditions. [Run] returns at its Limit.
@@ -116,7 +118,7 @@ func Run(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 }
 
 func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
-	store := &capture.Store{Cluster: cfg.Context.DescribeCluster()}
+	store := &capture.Store{Cluster: cfg.Context.DescribeCluster(), Masking: spec.Masking}
 	run, err := inspector.NewRun(cfg.StateDir, store)
 	if err != nil {
 		return fmt.Errorf("prepare to save requests: %w", err)

@@ -28,13 +28,35 @@ var (
 
 	schemePattern = lazyregexp.New(`^(?i:basic|bearer|digest|negotiate|token) +`)
 	// namingPattern matches an attribute that names the value in another attribute.
-	namingPattern = lazyregexp.New(`\s(?i:name|id|key|property)=\\?["']?([\w.:\[\]-]+)`)
+	namingPattern = lazyregexp.New(`\s(?i:name|id|key|property)=\\?["']?([\pL\w.:\[\]-]+)`)
 	// namingMember is its counterpart in JSON.
 	namingMember = lazyregexp.New(`"(?i:name|id|key|field)\\?"\s*:\s*\\?"([^"\\]+)`)
 )
 
-// isSecretName reports whether a field with this name usually holds a credential.
-func isSecretName(name string) bool {
+// A finder locates credentials, with the help of what the user has said about them. The zero value is ready.
+type finder capture.Masking
+
+// isSecretName reports whether a field with this name holds a credential.
+func (c finder) isSecretName(name string) bool {
+	isNamed := func(field string) bool {
+		field = foldName(field)
+		return field != "" && strings.Contains(foldName(name), field)
+	}
+	return isUsualSecretName(name) || slices.ContainsFunc(c.Fields, isNamed)
+}
+
+// foldName returns the letters and digits of a name in lower case, which are the same in all styles of naming.
+func foldName(name string) string {
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsLetter(r) && !unicode.IsDigit(r) {
+			return -1
+		}
+		return unicode.ToLower(r)
+	}, name)
+}
+
+// isUsualSecretName reports whether a field with this name usually holds a credential.
+func isUsualSecretName(name string) bool {
 	// joined has the words in lower case. The latest begins at start.
 	joined, start := make([]byte, 0, 32), 0
 	hasSecretWord, previous := false, ' '
@@ -77,7 +99,7 @@ type span struct {
 }
 
 // findInField returns the credentials in a header value, in order.
-func findInField(f capture.Field) []span {
+func (c finder) findInField(f capture.Field) []span {
 	switch {
 	case f.Value == "", f.Is("access-control-allow-credentials", "idempotency-key", "sec-websocket-key"):
 		// These names only look like the names of credentials.
@@ -86,17 +108,17 @@ func findInField(f capture.Field) []span {
 	case f.Is("set-cookie"):
 		pair, _, _ := strings.Cut(f.Value, ";")
 		return findCookies(pair)
-	case isSecretName(f.Name),
+	case c.isSecretName(f.Name),
 		strings.EqualFold(f.Name[max(0, len(f.Name)-len("-key")):], "-key"),
 		strings.HasPrefix(f.Value, "Bearer ") && !f.Is("www-authenticate"):
 		return []span{{start: len(schemePattern.FindString(f.Value)), end: len(f.Value)}}
-	case f.Is("sec-websocket-protocol") && strings.ContainsAny(f.Value, ",.") && isSecretName(f.Value):
+	case f.Is("sec-websocket-protocol") && strings.ContainsAny(f.Value, ",.") && c.isSecretName(f.Value):
 		// Browsers cannot set other headers for a WebSocket, so they send "bearer, TOKEN".
 		return []span{{end: len(f.Value)}}
 	case f.Is("referer", "location"):
-		return findInURL(f.Value)
+		return c.findInURL(f.Value)
 	}
-	return findInText(f.Value)
+	return c.findInText(f.Value)
 }
 
 func findCookies(header string) (spans []span) {
@@ -113,7 +135,7 @@ func findCookies(header string) (spans []span) {
 // findInText returns the credentials in a URL or a body, in order. It looks for all
 // syntaxes at once and requires no valid document, because bodies are often mislabeled,
 // nested or truncated.
-func findInText(s string) []span { return findCredentials(s, false) }
+func (c finder) findInText(s string) []span { return c.findCredentials(s, false) }
 
 // isAmidText reports whether s[i] is part of more text than random bytes usually form.
 func isAmidText(s string, i int) bool {
@@ -130,21 +152,21 @@ func isAmidText(s string, i int) bool {
 var clues = newWordSet(": = % < ----- eyJ be bE Be BE " + issuerPrefixes)
 
 // findCredentials implements findInText. In binary data, such as an image, it ignores matches by chance.
-func findCredentials(s string, binary bool) (spans []span) {
+func (c finder) findCredentials(s string, binary bool) (spans []span) {
 	isForm := beginsForm(s)
 	for i := clues.index(s); i < len(s); i += 1 + clues.index(s[i+1:]) {
 		var found span
 		switch s[i] {
 		case ':':
-			found = findAfterColon(s, i)
+			found = c.findAfterColon(s, i)
 		case 'B', 'b':
 			found = findBearerToken(s, i)
 		case '=':
-			found = findParameter(s, i, isForm)
+			found = c.findParameter(s, i, isForm)
 		case '%':
-			found = findEscapedValue(s, i)
+			found = c.findEscapedValue(s, i)
 		case '<':
-			found = findElementText(s, i)
+			found = c.findElementText(s, i)
 		case '-':
 			found = findPrivateKey(s, i)
 		case 'e': // a JSON Web Token, if it has three parts
@@ -164,14 +186,14 @@ func findCredentials(s string, binary bool) (spans []span) {
 }
 
 // findAfterColon examines the URL, the JSON member or the literal whose colon is at s[colon].
-func findAfterColon(s string, colon int) span {
+func (c finder) findAfterColon(s string, colon int) span {
 	if strings.HasPrefix(s[colon:], "://") {
 		return findURLPassword(s, colon+len("://"))
 	}
 	if strings.HasSuffix(spaceBytes.trimRight(s[:colon]), `"`) {
-		return findJSONValue(s, colon)
+		return c.findJSONValue(s, colon)
 	}
-	return findLiteralValue(s, colon)
+	return c.findLiteralValue(s, colon)
 }
 
 const (
@@ -212,7 +234,7 @@ func spanUntilAny(s string, start int, delimiters *byteSet) span {
 func lastBytes(s string) string { return s[max(0, len(s)-maxName):] }
 
 // findJSONValue examines the member whose colon is at s[colon].
-func findJSONValue(s string, colon int) span {
+func (c finder) findJSONValue(s string, colon int) span {
 	before := strings.TrimSuffix(lastBytes(spaceBytes.trimRight(s[:colon])), `"`)
 	name, nested := strings.CutSuffix(before[strings.LastIndexByte(before, '"')+1:], `\`)
 	if strings.Contains(name, `\`) {
@@ -221,7 +243,7 @@ func findJSONValue(s string, colon int) span {
 	value := spaceBytes.trimLeft(s[colon+1:])
 	start := len(s) - len(value)
 	switch {
-	case value == "" || (!isSecretName(name) && !isNamedBySibling(s, colon, name)):
+	case value == "" || (!c.isSecretName(name) && !c.isNamedBySibling(s, colon, name)):
 		return span{}
 	case nested && strings.HasPrefix(value, `\"`): // a document within a string
 		return span{start: start + 2, end: findNestedStringEnd(s, start+2)}
@@ -248,23 +270,23 @@ func unescapeName(name string) string {
 
 // isNamedBySibling reports whether another member of the same object names the one whose colon is at
 // s[colon] as a credential, as in {"name": "password", "value": "..."}.
-func isNamedBySibling(s string, colon int, name string) bool {
+func (c finder) isNamedBySibling(s string, colon int, name string) bool {
 	if !strings.EqualFold(name, "value") {
 		return false
 	}
 	before := s[max(0, colon-siblingReach):colon]
 	after, _, _ := strings.Cut(s[colon:min(len(s), colon+siblingReach)], "}")
 	siblings := namingMember.FindAllStringSubmatch(before[strings.LastIndexAny(before, "{}")+1:]+after, -1)
-	return slices.ContainsFunc(siblings, func(match []string) bool { return isSecretName(match[1]) })
+	return slices.ContainsFunc(siblings, func(match []string) bool { return c.isSecretName(match[1]) })
 }
 
 // findLiteralValue examines a member of GraphQL, YAML, JavaScript or Python whose colon is at
 // s[colon]. To avoid masking prose, the value must be quoted or the name must begin a line.
-func findLiteralValue(s string, colon int) span {
+func (c finder) findLiteralValue(s string, colon int) span {
 	before := strings.TrimSuffix(lastBytes(s[:colon]), "'")
 	lead := tokenBytes.trimRight(before)
 	value := strings.TrimLeft(s[colon+1:], " ")
-	if len(value) < 2 || !isSecretName(before[len(lead):]) {
+	if len(value) < 2 || !c.isSecretName(before[len(lead):]) {
 		return span{}
 	}
 	switch start, indent := len(s)-len(value), strings.TrimRight(lead, " -"); {
@@ -330,7 +352,7 @@ func findCompositeEnd(s string, i int) int {
 }
 
 // isSecretParameter examines the percent-encoded name at the end of s.
-func isSecretParameter(s string) bool {
+func (c finder) isSecretParameter(s string) bool {
 	s = lastBytes(s)
 	name := s[len(parameterBytes.trimRight(s)):]
 	if strings.Contains(name, "%") {
@@ -338,15 +360,15 @@ func isSecretParameter(s string) bool {
 		name = name[strings.LastIndexAny(name, `?&"`)+1:]
 	}
 	// Google's API keys and OAuth's authorization codes have these names.
-	return name == "key" || name == "code" || isSecretName(name)
+	return name == "key" || name == "code" || c.isSecretName(name)
 }
 
 // findParameter examines the parameter or attribute whose equals sign is at s[equals].
-func findParameter(s string, equals int, isForm bool) span {
+func (c finder) findParameter(s string, equals int, isForm bool) span {
 	switch before, value := s[:equals], s[equals+1:]; {
 	case strings.HasSuffix(before, "name") && strings.Contains(lastBytes(before), "form-data;") && !strings.HasSuffix(before, "filename"):
-		return findPart(s, equals+1)
-	case value == "" || (!isSecretParameter(before) && !isSecretAttribute(s, equals)):
+		return c.findPart(s, equals+1)
+	case value == "" || (!c.isSecretParameter(before) && !c.isSecretAttribute(s, equals)):
 		return span{}
 	case isForm:
 		return spanUntil(s, equals+1, "&")
@@ -362,7 +384,7 @@ func findParameter(s string, equals int, isForm bool) span {
 
 // isSecretAttribute reports whether another attribute of the same tag names the one whose equals
 // sign is at s[equals] as a credential, as in <meta name="csrf-token" content="...">.
-func isSecretAttribute(s string, equals int) bool {
+func (c finder) isSecretAttribute(s string, equals int) bool {
 	before := s[max(0, equals-siblingReach):equals]
 	if !strings.HasSuffix(before, "value") && !strings.HasSuffix(before, "content") {
 		return false
@@ -374,14 +396,14 @@ func isSecretAttribute(s string, equals int) bool {
 	after, _, _ := strings.Cut(s[equals:min(len(s), equals+siblingReach)], ">")
 	return slices.ContainsFunc(namingPattern.FindAllStringSubmatch(before[open:]+after, -1), func(match []string) bool {
 		// Rails and Spring also publish the names under which they expect the token.
-		return isSecretName(match[1]) && !strings.HasSuffix(match[1], "-param") && !strings.HasSuffix(match[1], "_header")
+		return c.isSecretName(match[1]) && !strings.HasSuffix(match[1], "-param") && !strings.HasSuffix(match[1], "_header")
 	})
 }
 
 // findEscapedValue examines a URL or JSON document within a parameter, at s[percent].
-func findEscapedValue(s string, percent int) span {
+func (c finder) findEscapedValue(s string, percent int) span {
 	for _, separator := range []string{"%3D", "%22%3A", "%22:"} {
-		if end := min(len(s), percent+len(separator)); strings.EqualFold(s[percent:end], separator) && isSecretParameter(s[:percent]) {
+		if end := min(len(s), percent+len(separator)); strings.EqualFold(s[percent:end], separator) && c.isSecretParameter(s[:percent]) {
 			return spanUntilAny(s, end, valueEnds)
 		}
 	}
@@ -389,8 +411,8 @@ func findEscapedValue(s string, percent int) span {
 }
 
 // findPart examines the part of a multipart form whose name begins at s[start].
-func findPart(s string, start int) span {
-	if !isSecretName(s[start:spanUntilAny(s, start, partNameEnds).end]) {
+func (c finder) findPart(s string, start int) span {
+	if !c.isSecretName(s[start:spanUntilAny(s, start, partNameEnds).end]) {
 		return span{}
 	}
 	newline, delimiter := "\r\n", "--"
@@ -408,16 +430,16 @@ func findPart(s string, start int) span {
 }
 
 // findElementText examines the XML element that begins at s[open].
-func findElementText(s string, open int) span {
+func (c finder) findElementText(s string, open int) span {
 	end := spanUntilAny(s, open+1, tagEnds).end
 	if end == len(s) || s[end] != '>' || s[end-1] == '/' {
 		return span{}
 	}
 	name := s[open+1 : spanUntilAny(s, open+1, tagNameEnds).end]
-	if !isSecretName(name[strings.IndexByte(name, ':')+1:]) {
+	if !c.isSecretName(name[strings.IndexByte(name, ':')+1:]) {
 		return span{}
 	}
-	if attributes := findInText(s[open+1 : end]); len(attributes) > 0 {
+	if attributes := c.findInText(s[open+1 : end]); len(attributes) > 0 {
 		return spanUntil(s, open+1+attributes[0].start, "</"+name)
 	}
 	if strings.HasPrefix(s, "{") { // a tag in a JSON string may never be closed

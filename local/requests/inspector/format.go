@@ -3,6 +3,7 @@ package inspector
 import (
 	"bytes"
 	"cmp"
+	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
@@ -238,10 +239,13 @@ func cutFrame(body []byte) (message, rest []byte, size uint64) {
 
 // Parts returns the messages of a body with gRPC's framing, or else the whole body.
 func (m Message) Parts() (parts []string) {
-	if !isFramed(m.Header) || isText(m.Content) {
-		return []string{m.Content}
+	body, isEncoded := decodeWebText(m)
+	if !isEncoded {
+		if !isFramed(m.Header) || isText(m.Content) {
+			return []string{m.Content}
+		}
+		body = []byte(m.Content)
 	}
-	body := []byte(m.Content)
 	for len(body) >= grpcPrefixSize {
 		message, rest, _ := cutFrame(body)
 		parts, body = append(parts, string(message)), rest
@@ -250,6 +254,20 @@ func (m Message) Parts() (parts []string) {
 		parts = append(parts, string(body))
 	}
 	return parts
+}
+
+// decodeWebText returns the frames of gRPC-Web's text format. It reports whether m has that.
+func decodeWebText(m Message) (body []byte, ok bool) {
+	if !strings.HasPrefix(m.Header.Get("content-type"), "application/grpc-web-text") {
+		return nil, false
+	}
+	for chunk := range strings.FieldsFuncSeq(m.Content, func(r rune) bool { return r == '=' }) { // each frame may be padded
+		var err error
+		if body, err = base64.RawStdEncoding.AppendDecode(body, []byte(chunk)); err != nil {
+			return nil, false
+		}
+	}
+	return body, true
 }
 
 func formatFrames(body []byte) (sections []Section) {

@@ -95,6 +95,8 @@ type harSource struct {
 	// Recurring has the offset and length, in the capture's texts, of each credential that only another entry
 	// has revealed as one. With it, the capture alone gives the same placeholders again.
 	Recurring harList[[2]int] `json:"recurring,omitempty"`
+	// Masking lets a colleague's machine mask the responses of a replay as the entry is masked.
+	Masking capture.Masking `json:"masking,omitzero"`
 	// Repeats is as in [Request].
 	Repeats harList[harRepeat] `json:"repeats,omitzero"`
 }
@@ -111,7 +113,7 @@ func encodeHAREntry(id string, e *capture.Exchange, recurring [][2]int, repeats 
 	source := harSource{
 		Version: harSourceVersion, ID: id, Namespace: e.Namespace, Workload: e.Workload, Port: e.Port, Repeats: repeats,
 		MaskedBinary: r.binary && r.bodyMasked, PartialResponse: isPartial(&e.Response, masked),
-		WholeTarget: !strings.HasPrefix(r.target, "/"), Latin1: widened, Recurring: recurring,
+		WholeTarget: !strings.HasPrefix(r.target, "/"), Latin1: widened, Recurring: recurring, Masking: e.Masking,
 	}
 	switch err := checkReplayable(e); {
 	case err != nil:

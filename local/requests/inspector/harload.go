@@ -138,7 +138,7 @@ type storedEntry struct {
 }
 
 func (r *Request) dropContent(stored *storedEntry) {
-	r.stored, r.exchange, r.replay = stored, nil, replayRequest{}
+	r.stored, r.exchange, r.original, r.replay = stored, nil, nil, replayRequest{}
 	r.Request.Content, r.Request.plain, r.Response.Content, r.Response.plain = "", nil, "", nil
 	if r.Repeats != nil {
 		r.Repeats = []Detail{}

@@ -160,6 +160,8 @@ func (h harEntry) toRequest(name string) *Request {
 		m = masker{reveal: true}
 	}
 	r.Detail = describeWith(m, name, described)
+	r.Response.Codings = strings.Join(listCodings(capture.Fields(h.Response.Headers)), ", ")
+	r.isMaskedInFile = h.Source != nil
 	if damage != nil || h.lacksResponseBody(len(e.Response.Body)) {
 		r.Response.Partial = true
 		r.Response.Notes = append(r.Response.Notes, "The file lacks some or all of the body.")
@@ -198,6 +200,7 @@ func isAssetType(kind string) bool {
 // adaptOwn completes a request that trivet wrote. An error says why it cannot be sent.
 func (h harEntry) adaptOwn(e *capture.Exchange) error {
 	e.Namespace, e.Workload, e.Port = h.Source.Namespace, h.Source.Workload, h.Source.Port
+	e.Masking = h.Source.Masking
 	if slices.Contains([]string{capture.HTTP2, "HTTP/1.0"}, h.Request.HTTPVersion) {
 		e.Proto = h.Request.HTTPVersion
 	}

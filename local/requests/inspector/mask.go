@@ -37,6 +37,7 @@ type secret struct {
 // A masker replaces the credentials of one exchange with numbered placeholders. The
 // numbers depend only on the text. The zero value is ready.
 type masker struct {
+	finder                  // that of the exchange
 	reveal   bool           // turns masking off
 	replaced bool           // set once a credential has been masked
 	numbers  map[secret]int // from 1
@@ -51,6 +52,7 @@ type masker struct {
 
 // A maskMemo holds the work for the previous exchange, whose parts often recur in the next. The zero value is ready.
 type maskMemo struct {
+	finder            finder        // which has done the work
 	request, response scannedFields // the headers
 	body              bodyMemo      // of the response
 }
@@ -122,7 +124,8 @@ func (m *masker) learnSpans(s string, spans []span) {
 
 // learnHeads records the credentials of e that are outside its bodies.
 func (m *masker) learnHeads(target string, e *capture.Exchange) {
-	m.learnSpans(target, findInURL(target))
+	m.finder = finder(e.Masking)
+	m.learnSpans(target, m.findInURL(target))
 	for _, fields := range []capture.Fields{e.Request.Header, e.Request.Trailer, e.Response.Header, e.Response.Trailer} {
 		m.scanFields(fields, scannedFields{})
 	}
@@ -135,7 +138,7 @@ func (m *masker) scanFields(fields capture.Fields, previous scannedFields) scann
 		if i < len(previous.fields) && previous.fields[i] == f {
 			out.spans[i] = previous.spans[i]
 		} else {
-			out.spans[i] = slices.Clip(findInField(f)) // so that an append leaves it alone
+			out.spans[i] = slices.Clip(m.findInField(f)) // so that an append leaves it alone
 		}
 		m.learnSpans(f.Value, out.spans[i])
 		if encoded, ok := strings.CutPrefix(f.Value, "Basic "); ok {
@@ -201,7 +204,7 @@ func (m *masker) replaceSpans(s string, spans []span, with func(secret) string) 
 }
 
 func (m *masker) maskTarget(target string) string {
-	return m.replace(target, findInURL(target), m.assignPlaceholder)
+	return m.replace(target, m.findInURL(target), m.assignPlaceholder)
 }
 
 // scannedFields has the credentials in each of some fields.
@@ -262,7 +265,7 @@ func (m *masker) scanBody(out *scannedMessage, msg *capture.Message, allText boo
 		if m.reveal {
 			return
 		}
-		b.spans = findCredentials(b.text, b.binary)
+		b.spans = m.findCredentials(b.text, b.binary)
 		if allText {
 			b.spans = append(b.spans, findProtoTexts(msg.Header, body)...)
 		}
@@ -275,10 +278,14 @@ func toAsterisks(s secret) string { return strings.Repeat("*", len(s.value)) }
 
 // scanExchange learns the credentials in all of e, and returns those of its target and its messages.
 func (m *masker) scanExchange(e *capture.Exchange) (target []span, request, response scannedMessage) {
-	target = findInURL(e.Target)
+	m.finder = finder(e.Masking)
+	target = m.findInURL(e.Target)
 	m.learnSpans(e.Target, target)
 	var none scannedFields
 	memo := cmp.Or(m.memo, new(maskMemo))
+	if !slices.Equal(memo.finder.Fields, m.Fields) || !slices.Equal(memo.finder.Routes, m.Routes) {
+		*memo = maskMemo{finder: m.finder}
+	}
 	request = scannedMessage{header: m.scanFields(e.Request.Header, memo.request), trailer: m.scanFields(e.Request.Trailer, none)}
 	response = scannedMessage{header: m.scanFields(e.Response.Header, memo.response), trailer: m.scanFields(e.Response.Trailer, none)}
 	memo.request, memo.response = request.header, response.header

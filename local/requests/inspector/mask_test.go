@@ -42,7 +42,7 @@ var (
 )
 
 func (m *masker) maskText(s string) string {
-	spans := findInText(s)
+	spans := m.findInText(s)
 	m.learnSpans(s, spans)
 	return m.replace(s, spans, m.assignPlaceholder)
 }

@@ -51,6 +51,29 @@ type Request struct {
 	replay replayRequest
 	// stored is set if the request lacks its content.
 	stored *storedEntry
+	// isMaskedInFile is set if the request comes from a file that trivet has written. original is then the capture
+	// of its entry, if this machine has that, and recurring is as in [harSource].
+	isMaskedInFile bool
+	original       *capture.Exchange
+	recurring      [][2]int
+}
+
+// RevealRecording returns the recording without masking, and whether this machine has its real values.
+// Those of a response that somebody has edited in its file are not known.
+func (r *Request) RevealRecording() (Detail, bool) {
+	if !r.isMaskedInFile {
+		return r.Reveal(), true
+	}
+	if r.original == nil {
+		return r.Detail, false
+	}
+	saved := maskRequest(r.original, r.recurring...).response
+	hasSameFields := slices.Equal(saved.header.Without("content-encoding", "transfer-encoding"), r.Response.Header) &&
+		slices.Equal(saved.trailer, r.Response.Trailer)
+	if !hasSameFields || saved.body != r.Response.Content {
+		return r.Detail, false
+	}
+	return describe(r.ID, r.original, true), true
 }
 
 // MakeUnconditional removes the headers with which r asks for a body only if it has changed.
@@ -112,6 +135,10 @@ func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, 
 	own, saved := h.findCapture(entry)
 	sameDestination := own != nil && own.Namespace == e.Namespace && own.Workload == e.Workload && own.Port == e.Port
 	whyMasked := "the original request is not on this machine"
+	if sameDestination {
+		r.original, r.recurring = own, entry.Source.Recurring
+		e.Masking = own.Masking // an edit of the file must not get a real value shown
+	}
 	switch {
 	case own == nil:
 	case !sameDestination: // whoever edits a file must not choose who gets the credentials

@@ -73,7 +73,7 @@ func (r replayRequest) loadFor(a archive, to capture.Origin) (*capture.Exchange,
 	if err != nil {
 		return nil, err
 	}
-	to.Destination, to.ReplayOf = e.Destination, r.ID
+	to.Destination, to.ReplayOf, to.Masking = e.Destination, r.ID, e.Masking
 	e.Origin = to
 	return e, nil
 }
@@ -212,6 +212,7 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s has just ended", e.Namespace, e.Workload).
 			WithHint("try again")
 	}
+	masking := e.Masking
 	switch {
 	case rank > sessionRank:
 		e.Origin = origins[i]
@@ -220,7 +221,7 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 	default:
 		e.Origin = podPortOrigin(e.Destination, s.cfg.dialSession)
 	}
-	e.ReplayOf, e.Wiretap = req.ID, false
+	e.ReplayOf, e.Wiretap, e.Masking = req.ID, false, masking
 	number, err := s.startReplay(ctx, e)
 	return formatID(s.saver.run, number), err
 }

@@ -4,12 +4,14 @@ package inspector
 
 import (
 	"path"
+	"slices"
 	"strings"
 	"unicode"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"trivet/client/capture"
+	"trivet/internal/http/http1"
 	"trivet/internal/lazyregexp"
 )
 
@@ -55,10 +57,10 @@ func findIssuedToken(s string, start int) span {
 }
 
 // findInURL returns the credentials in a URL or a target, with the tokens in its path.
-func findInURL(s string) []span {
+func (c finder) findInURL(s string) []span {
 	// reach is the number of segments after that of a link which may be its token, as in /reset/USER/TOKEN.
 	const reach = 2
-	spans, offset, left := findInText(s), 0, 0
+	spans, offset, left := c.findInText(s), 0, 0
 	for segment := range strings.SplitSeq(s[:spanUntilAny(s, 0, pathEnds).end], "/") {
 		followsLink := left > 0 && len(segment) >= minEcho && !plainSegment.MatchString(segment)
 		if followsLink || looksRandom(segment) {
@@ -68,7 +70,15 @@ func findInURL(s string) []span {
 		}
 		offset, left = offset+len(segment)+1, left-1
 	}
-	return spans
+	return slices.DeleteFunc(spans, func(sp span) bool { return c.isInRoute(s[sp.start:sp.end]) })
+}
+
+// isInRoute reports whether the user has typed text as a segment of a route.
+func (c finder) isInRoute(text string) bool {
+	return slices.ContainsFunc(c.Routes, func(route string) bool {
+		segments := strings.Split(route, "/")
+		return slices.Contains(segments, text) || slices.Contains(segments, string(http1.AppendUnescaped(nil, []byte(text))))
+	})
 }
 
 // looksRandom reports whether a segment has enough chance in it to grant access. A UUID usually only names something.

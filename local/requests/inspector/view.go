@@ -163,7 +163,8 @@ type Detail struct {
 
 // Reveal returns d without masking. The values that a file has masked stay so.
 func (d Detail) Reveal() Detail {
-	memo := &maskMemo{body: bodyMemo{text: *d.Response.plain, isWhole: !d.Response.Partial, binary: d.Response.binary}}
+	body := bodyMemo{text: *d.Response.plain, isWhole: !d.Response.Partial, binary: d.Response.binary}
+	memo := &maskMemo{finder: finder(d.exchange.Masking), body: body}
 	return describeWith(masker{reveal: true, memo: memo}, d.ID, d.exchange)
 }
 

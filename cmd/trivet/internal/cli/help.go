@@ -34,7 +34,7 @@ const maxUngroupedFlags = 12
 // flagSections groups the flags of every command that has many, which works because a
 // name has one meaning. Unlisted flags come first.
 var flagSections = []section{
-	{"Intercept Flags:", "route method key wiretap replace reconnect no-capture"},
+	{"Intercept Flags:", "route method key wiretap replace reconnect no-capture mask"},
 	{"Environment and Volume Flags:", "container env env-file mount volume"},
 	{"Network Flags:", "network also-proxy never-proxy via"},
 	{"Comparison Flags:", "diff baseline ignore reads"},

@@ -34,6 +34,7 @@ type Options struct {
 	name           string
 	route          client.Route
 	noCapture      bool
+	mask           []string
 	quiet, verbose bool
 	detach         bool
 	ProjectOptions
@@ -59,6 +60,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	o.Pod.AddFlags(f)
 	f.StringVar(&o.name, "name", "", "The `name` of the intercept, or of an entry in trivet.yaml (default: the workload's name)")
 	f.BoolVar(&o.noCapture, "no-capture", false, "Do not keep recent requests for replay and the console")
+	AddMaskFlag(f, &o.mask)
 	f.BoolVarP(&o.quiet, "quiet", "q", false, "Print only warnings and errors")
 	f.BoolVarP(&o.verbose, "verbose", "v", false, "Also print details, such as servers, nodes and withheld variables")
 	cmd.MarkFlagsMutuallyExclusive("quiet", "verbose")
@@ -67,7 +69,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	o.ProjectOptions.addFlags(f)
 	project.MarkCommandLineOnly(f, "detach")
 	project.MarkPath(f, "env-file", "mount")
-	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key")
+	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key", "mask")
 	cmd.Args = cobra.ArbitraryArgs // ParseJob checks them
 	cmd.ValidArgsFunction = cli.CompleteFirstArg(a.CompleteWorkloads())
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"trivet/client"
+	"trivet/client/capture"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/output/render"
 	"trivet/internal/sys/timerslack"
@@ -73,6 +74,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Invocation) error {
 		Host: a, Console: NewConsole(a), Reporter: summarizer{reporter: report, app: a, project: o.project},
 		Specs: specs, Pod: o.Pod, Route: o.route, UserName: client.UserName(a.Getenv), Settings: settings,
 		NoCapture: o.noCapture, HasTimeout: a.Flags.Timeout != 0,
+		Masking: capture.Masking{Fields: o.mask, Routes: o.target.filter.Routes()},
 	})
 }
 

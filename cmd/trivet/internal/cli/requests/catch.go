@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/client/capture"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
@@ -59,6 +60,7 @@ flag can also be set in trivet.yaml, and requires the "steal" permission.
 
 A file from --save holds the data of the workload's callers, for up to 5,000
 requests and 128 MiB. Only the credentials that trivet recognizes are masked.
+Name more with --mask, or under "mask:" in trivet.yaml.
 
 The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 		Example: `  # Catch the next server error, and keep it in a file
@@ -111,6 +113,7 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 	f.IntVar(&o.spec.Limit, "count", 1, "Exit after catching `n` requests; 0 means no limit")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
 	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with the credentials that trivet recognizes masked")
+	intercept.AddMaskFlag(f, &o.spec.Masking.Fields)
 	o.filter.AddFlags(f)
 	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; " +
 		"a value that starts with ^ is a regular expression (repeatable)"
@@ -121,7 +124,7 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 	intercept.AddReconnectFlag(f, &o.spec.Reconnect)
 	o.project.AddFlagsForKey(cmd, "reconnect")
 	cli.AddRouteFlag(cmd, &o.route)
-	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key", "response-text")
+	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key", "response-text", "mask")
 	cli.CompleteFlag(cmd, "status", cli.CompleteValues("failed", "4xx", "5xx"))
 	return cmd
 }
@@ -148,6 +151,11 @@ func (o *catchOptions) complete(a *cli.App, cmd *cobra.Command) (err error) {
 	} else if notice != "" {
 		a.Printer().Notef("%s", notice)
 	}
+	named, err := o.project.ReadMask(a)
+	if err != nil {
+		return err
+	}
+	o.spec.Masking = capture.Masking{Fields: append(o.spec.Masking.Fields, named...), Routes: o.filter.Routes()}
 	for i, port := range o.spec.Ports {
 		// The same LOCAL:REMOTE as for an intercept selects the same port.
 		o.spec.Ports[i] = port[strings.IndexByte(port, ':')+1:]
