@@ -88,6 +88,8 @@ type replay struct {
 	cause atomic.Pointer[error]
 	// request and buffer hold the bytes of HTTP/1 that are written and read.
 	request, buffer []byte
+	// isShared is set once a [Sender] has sent a second request.
+	isShared bool
 	attempt
 }
 

@@ -26,6 +26,8 @@ const (
 	maxStalls, stallTime = 3, 30 * time.Millisecond
 	// closeWait is the time that a program takes at most to close a connection after a response, and a reset to come back.
 	closeWait = 50 * time.Millisecond
+	// endWait is how long a program may take to close a shared connection. After that, its responses are in doubt.
+	endWait = time.Second
 	// keptForKeep is the number of results that [Sender.Keep] accepts. A build is asked a few more times after its verdict.
 	keptForKeep = 8
 )
@@ -35,6 +37,8 @@ const (
 type Sender struct {
 	// Skims lets a result of [Sender.SendTo] lack the headers and the body of a plain success, which then need no masking.
 	Skims bool
+	// Shares lets reads share a connection. The caller must then consult [Sender.MayHaveMixedUp] before it relies on a result.
+	Shares bool
 
 	history *History
 	store   capture.Store
@@ -46,6 +50,8 @@ type Sender struct {
 	// trusts is set once the program has left a connection open, and distrusts once it has closed one without saying so.
 	trusts, distrusts bool
 	stalls            int
+	// mayHaveMixedUp is set once a shared connection has not been seen to end after its last response.
+	mayHaveMixedUp bool
 }
 
 // NewSender returns a Sender for the requests of h.
@@ -54,9 +60,24 @@ func (h *History) NewSender() *Sender { return &Sender{history: h, run: h.archiv
 // Close closes the connection that s has kept.
 func (s *Sender) Close() {
 	if s.idle != nil {
-		s.idle.end(nil)
+		s.end(s.idle, nil)
 		s.idle = nil
 	}
+}
+
+// MayHaveMixedUp closes s, and reports whether a request may have got the response to another. That happens on a
+// shared connection if the program answers one request twice, and shows only in a response that is left over at the end.
+func (s *Sender) MayHaveMixedUp() bool {
+	s.Close()
+	return s.mayHaveMixedUp
+}
+
+// end closes a connection whose latest exchange has had the result err.
+func (s *Sender) end(r *replay, err error) {
+	if r.isShared && err == nil && !r.endsHere() {
+		s.mayHaveMixedUp = true
+	}
+	r.end(err)
 }
 
 // SendTo replays r, with its real credentials, to a result of [ParseAddress], which must be the same for all calls.
@@ -178,7 +199,7 @@ func (s *Sender) takeIdle(e *capture.Exchange) *replay {
 		s.distrusts = true
 		return nil
 	}
-	s.idle, s.trusts = nil, true
+	s.idle, s.trusts, r.isShared = nil, true, true
 	return r
 }
 
@@ -191,12 +212,22 @@ func (s *Sender) release(r *replay, e *capture.Exchange, err error) {
 	}
 	// losesConnection may repeat e. HEAD is left out, because some servers send a body for it.
 	isRepeatable := e.Method == http.MethodGet || e.Method == http.MethodOptions
-	keepsConnections := e.Network == "tcp" && !s.distrusts && s.stalls < maxStalls
+	keepsConnections := s.Shares && e.Network == "tcp" && !s.distrusts && s.stalls < maxStalls
 	if isClean && isRepeatable && keepsConnections && !r.watch.State().IdleSince.IsZero() {
 		s.idle, s.last = r, e
 		return
 	}
-	r.end(err)
+	s.end(r, err)
+}
+
+// endsHere tells the program that no request follows, and reports whether it closes the connection without sending more.
+func (r *replay) endsHere() bool {
+	if conn, ok := r.Conn.(*net.TCPConn); ok {
+		_ = conn.CloseWrite() // if it fails, so does the read
+	}
+	_ = r.SetReadDeadline(time.Now().Add(endWait)) // likewise
+	_, err := r.Conn.Read(make([]byte, 1))
+	return errors.Is(err, io.EOF)
 }
 
 // staysIdle reports whether the program neither closes the connection nor sends more after a response.

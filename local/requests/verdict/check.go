@@ -3,9 +3,7 @@ package verdict
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"trivet/client/capture"
@@ -62,12 +60,15 @@ func (p *Report) Check(ctx context.Context, r *inspector.Request, build Build, b
 	}
 	switch {
 	case result.Differences != nil:
+		result.Verdict = Bad
 		p.Failed++
 	case result.NotChecked != "":
 		p.NotChecked[result.NotChecked]++
-	default:
+	case p.rules.judges():
+		result.Verdict = Good
 		result.Notes, err = t.findExtraWork(ctx)
 	}
+	result.hadFailed = p.rules.hasFailed(r)
 	if canCompare && result.NotChecked == "" {
 		p.countCompared(&result)
 	}
@@ -79,7 +80,10 @@ func (p *Report) Check(ctx context.Context, r *inspector.Request, build Build, b
 // runTrial collects the answers to r. It also returns the trial with an error.
 func (p *Report) runTrial(ctx context.Context, r *inspector.Request, build Build, baseline *Build) (t *trial, err error) {
 	t = &p.trial
-	*t = trial{rules: p.rules, request: r, build: build, baseline: baseline, was: r.Detail, memo: &memo{rules: p.rules}}
+	*t = trial{
+		rules: p.rules, request: r, build: build, baseline: baseline, was: r.Detail, siblings: &p.siblings,
+		memo: &memo{rules: p.rules}, excused: map[Excuse]bool{},
+	}
 	switch isRead := p.rules.IsRead(r.Detail); {
 	case baseline != nil && isRead:
 		route := formatRoute(r.Detail)
@@ -89,8 +93,8 @@ func (p *Report) runTrial(ctx context.Context, r *inspector.Request, build Build
 		err = t.runRounds(ctx, p.routes[route])
 	case baseline != nil && baseline.TakesWrites:
 		err = t.runOnce(ctx)
-	case p.rules.Earlier && isRead:
-		err = t.runAgainstEarlier(ctx)
+	case p.rules.Diff && isRead:
+		err = t.runAgainstRecording(ctx)
 	default:
 		t.baseline = nil
 		t.now, err = build.Send(ctx, r)
@@ -103,14 +107,14 @@ func (t *trial) judge() (result Result, compared bool) {
 	result, compared = t.judgeStatus()
 	switch {
 	case !compared:
+		return result, false
 	case t.evidence != nil:
 		t.judgeByRounds(&result)
-	case t.earlier != nil:
-		t.earlier.judge(&result)
 	default:
 		t.judgeByOneAnswer(&result)
 	}
-	return result, compared
+	result.Excused = t.listExcused(result.Differences)
+	return result, true
 }
 
 // countCompared counts a request whose content was compared, and the reservations with which it has passed.
@@ -125,6 +129,9 @@ func (p *Report) countCompared(result *Result) {
 	if result.Sporadic != nil {
 		p.Sporadic++
 	}
+	if result.Excused != nil {
+		p.Excused++
+	}
 }
 
 // A trial holds the answers to one request.
@@ -133,6 +140,7 @@ type trial struct {
 	request  *inspector.Request
 	build    Build
 	baseline *Build
+	siblings *siblings
 	memo     *memo
 
 	// was is the baseline's latest answer, or else the recording. stale is the sign, if any, that it no
@@ -142,8 +150,13 @@ type trial struct {
 	// rounds has the answers that evidence has compared. Both are nil unless the request is a read with a live baseline.
 	rounds   []triple[inspector.Detail]
 	evidence *evidence
-	// earlier is nil unless the request is a read that is compared with the build from before an edit.
-	earlier *earlierEvidence
+	// answers has all of the build's, if the request is a read that is compared with its recording.
+	answers []inspector.Detail
+	// revealed and hasRealValues are the results of [inspector.Request.RevealRecording], once that has been called.
+	revealed      *inspector.Detail
+	hasRealValues bool
+	// excused holds the differences that rules of thumb have let pass.
+	excused map[Excuse]bool
 	// work and baselineWork are the results of Build.CountRoundTrips.
 	work, baselineWork map[string]int
 }
@@ -183,7 +196,8 @@ func (t *trial) runRound(ctx context.Context) (again bool, err error) {
 	}
 	docs := mapTriple(answers, t.newRevealedDocument)
 	t.rounds = append(t.rounds, answers)
-	t.evidence.addRound(t.memo.compare(docs, nil))
+	t.evidence.addRound(t.memo.compare(docs, t.excuseSkew))
+	t.excuseAside(docs)
 	if t.evidence.hasNewSuspect() {
 		if err := t.runControls(ctx, docs); err != nil || t.stale != "" {
 			return false, err
@@ -220,7 +234,7 @@ func (t *trial) runControls(ctx context.Context, round triple[document]) error {
 			return err
 		}
 		docs = append(docs, t.newRevealedDocument(t.was))
-		controls = append(controls, t.memo.compare(triple[document]{before: docs[i], now: docs[i+1], after: docs[i+2]}, nil))
+		controls = append(controls, t.memo.compare(triple[document]{before: docs[i], now: docs[i+1], after: docs[i+2]}, isSkewedExpiry))
 		if t.stale != "" {
 			break
 		}
@@ -242,10 +256,7 @@ func (t *trial) askBaseline(ctx context.Context) error {
 // newRevealedDocument undoes the masking, which goes by names and so also hides values such as "?code=US".
 // They can be wrong like any other.
 func (t *trial) newRevealedDocument(d inspector.Detail) document {
-	if d.Masked {
-		d = d.Reveal()
-	}
-	return t.memo.newDocument(d, true)
+	return t.memo.newDocument(reveal(d), true)
 }
 
 // judgeStatus returns the result as far as the latest answers decide it without their content, and whether that is
@@ -254,7 +265,7 @@ func (t *trial) judgeStatus() (result Result, canCompare bool) {
 	r, was, now := t.request, t.was, t.now
 	result = Result{
 		Request: r.ID, Replay: now.ID, Route: formatRoute(r.Detail), Was: formatOutcome(r.Detail), Now: formatOutcome(now),
-		LostLogin: hasLostLogin(r.Detail, now),
+		LostLogin: HasLostLogin(r.Detail, now),
 	}
 	switch {
 	case t.baseline != nil:
@@ -275,12 +286,13 @@ func (t *trial) judgeStatus() (result Result, canCompare bool) {
 		result.Differences = expected("status", expect.FormatStatuses(), explainOutcome(now))
 	case expect == nil && !t.rules.Diff:
 		// The user has asked for no verdict.
+	case t.stale != "" && t.hasOwnFailure():
+		result.Differences = []Difference{{Field: "status", Was: explainOutcome(was), Now: explainOutcome(now)}}
 	case t.stale != "":
 		result.NotChecked = t.baseline.Name + " now answers with " + t.stale
 		result.Stale = true
-	case expect.Lists(httpcatch.Redirects) && findRedirect(now) != "" && result.LostLogin:
-		// The request has not reached the code in question. An exact status accepts such a redirect.
-		result.NotChecked = "your build answers with " + result.Now + ", so the login has probably expired"
+	case result.LostLogin && t.rules.hidesLostLogin(now):
+		result.NotChecked = "your build answers with " + describeLogin(now) + ", so the login has probably expired"
 		result.Stale = true
 	case now.Pending && !(was.Response.Partial && isEventStream(r)):
 		result.Differences = expected(wholeBody, "a complete response", "one that has not ended")
@@ -288,6 +300,7 @@ func (t *trial) judgeStatus() (result Result, canCompare bool) {
 		result.Differences = expected(wholeBody, "a complete response", "one that cannot be decoded")
 	case !t.rules.Diff:
 		// The status is as expected, and nothing else was asked for.
+		result.NotChecked = ExplainUnknownStatus(now)
 	case was.Status == 0 && !HasFailed(now):
 		result.NotChecked = "no response was recorded"
 	case FormatStatus(was) != FormatStatus(now):
@@ -301,6 +314,27 @@ func (t *trial) judgeStatus() (result Result, canCompare bool) {
 		return result, true
 	}
 	return result, false
+}
+
+// hasOwnFailure reports whether the build fails in a way that neither the recording nor the stale baseline shows.
+func (t *trial) hasOwnFailure() bool {
+	status := FormatStatus(t.now)
+	return HasFailed(t.now) && status != FormatStatus(t.was) && status != FormatStatus(t.request.Detail)
+}
+
+// hidesLostLogin reports whether d, which asks for a login, may meet Expect without having reached the code in
+// question. A user who names the very status of a refusal or a redirect wants just that.
+func (rules Rules) hidesLostLogin(d inspector.Detail) bool {
+	isNamed := rules.Expect.Lists(httpcatch.Status(FormatStatus(d))) || rules.Expect.Lists("UNAUTHENTICATED")
+	return rules.Expect != nil && (!isNamed || findLoginSign(d) == formSign)
+}
+
+// describeLogin says how d asks for a login.
+func describeLogin(d inspector.Detail) string {
+	if findLoginSign(d) == formSign {
+		return formSign
+	}
+	return formatOutcome(d)
 }
 
 // judgeByRounds completes the result with the differences that the rounds have confirmed.
@@ -317,36 +351,6 @@ func (t *trial) judgeByRounds(result *Result) {
 	t.evidence.remember()
 }
 
-// judgeByOneAnswer compares with the recording, or with the baseline's answer to a write. Nothing shows
-// what changes by itself, so everything must be equal but the masked values, which are mostly fresh tokens.
-func (t *trial) judgeByOneAnswer(result *Result) {
-	was, now := t.memo.newDocument(t.was, false), t.memo.newDocument(t.now, false)
-	// A browser sees what gateways have added, and programs leave headers out of their exports.
-	if t.baseline == nil && (t.request.Host != "" || len(t.request.Response.Header) == 0) {
-		maps.DeleteFunc(now.header, func(name string, _ any) bool { return was.header[name] == nil })
-		maps.DeleteFunc(was.header, func(name string, _ any) bool { return now.header[name] == nil })
-	}
-	if t.was.Response.Partial { // a redirect, whose body and its type are not known
-		was.body = now.body
-		delete(was.header, "content-type")
-		delete(now.header, "content-type")
-	}
-	var excuses func(finding) bool
-	if t.rules.Earlier {
-		excuses = measureElapsed(t.was, t.was, t.now, t.now).excuses
-	}
-	c := t.memo.compare(triple[document]{before: was, now: now, after: was}, t.excuseMasked(excuses))
-	result.Loose = slices.Sorted(maps.Keys(c.loose))
-	for _, f := range c.findings {
-		result.Differences = append(result.Differences, f.Difference)
-	}
-	result.Differences = removeRepeats(result.Differences)
-	result.Masked = was.listMasked()
-	if result.Differences == nil && was.body == maskedValue {
-		result.NotChecked = "the whole body is masked in " + result.Baseline
-	}
-}
-
 // maskFindings returns the findings in the revealed answers as they may be shown.
 func (t *trial) maskFindings(findings []finding, answers triple[inspector.Detail]) (differences []Difference) {
 	if len(findings) == 0 {
@@ -360,7 +364,7 @@ func (t *trial) maskFindings(findings []finding, answers triple[inspector.Detail
 			i = slices.IndexFunc(masked, func(m finding) bool { return m.Field == f.Field && m.Line == f.Line })
 		}
 		if i < 0 {
-			differences = append(differences, Difference{Field: f.Field, Line: f.Line, Was: maskedValue, Now: "another masked value"})
+			differences = append(differences, f.hideValues())
 			continue
 		}
 		differences = append(differences, masked[i].Difference)
@@ -369,6 +373,11 @@ func (t *trial) maskFindings(findings []finding, answers triple[inspector.Detail
 		}
 	}
 	return differences
+}
+
+// hideValues returns the difference of f for values that must not be shown.
+func (f finding) hideValues() Difference {
+	return Difference{Field: f.Field, Line: f.Line, Was: maskedValue, Now: "another masked value"}
 }
 
 // removeRepeats keeps one difference for each place and line, up to maxDifferences. One value can break several claims.
@@ -380,17 +389,4 @@ func removeRepeats(all []Difference) (kept []Difference) {
 		}
 	}
 	return kept
-}
-
-// excuseMasked extends excuses, which may be nil, to a value in the place of one that the recording masks
-// only because another request of its file has shown it to be a credential.
-func (t *trial) excuseMasked(excuses func(finding) bool) func(finding) bool {
-	if !t.request.MasksOthers {
-		return excuses
-	}
-	return func(f finding) bool {
-		before, after, isMasked := strings.Cut(f.was, maskedValue)
-		fits := len(f.now) >= len(f.was) && strings.HasPrefix(f.now, before) && strings.HasSuffix(f.now, after)
-		return (isMasked && fits) || (excuses != nil && excuses(f))
-	}
 }

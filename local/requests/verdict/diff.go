@@ -17,6 +17,8 @@ const (
 	maxValue = 100
 	// maskedValue is shown in place of a credential.
 	maskedValue = "*masked*"
+	// maskedBytes is a part of what takes the place of a credential in a binary body.
+	maskedBytes = "****"
 	// wholeBody is the Field of a body that has no fields, or that differs as a whole.
 	wholeBody = "body"
 	// headerPrefix begins the Field of a header.
@@ -114,7 +116,7 @@ type comparison struct {
 
 	// indexes has the position in findings of each claim.
 	indexes map[claim]int
-	// excuses reports whether a finding only makes its field loose. It may be nil.
+	// excuses reports whether a finding does not count. It may be nil.
 	excuses func(finding) bool
 }
 
@@ -179,7 +181,6 @@ func (c *comparison) add(f finding) {
 	i, isRepeated := c.indexes[f.claim]
 	switch {
 	case c.excuses != nil && c.excuses(f):
-		c.loose[f.Field] = true
 	case !isRepeated || f.Line > 0:
 		c.indexes[f.claim] = len(c.findings)
 		c.findings = append(c.findings, f)

@@ -2,6 +2,7 @@ package verdict
 
 import (
 	"cmp"
+	"fmt"
 	"html"
 	"maps"
 	"slices"
@@ -14,64 +15,37 @@ import (
 
 // A document is the part of a response that is compared.
 type document struct {
-	// header has a string for each lower-case name.
+	// header has a string for each lower-case name. Set-Cookie has an object for each cookie.
 	header map[string]any
 	// body is a tree as from encoding/json, a string for other text, or a blob.
 	body any
+	// aside has the parts that a rule of thumb keeps out of header and body. A difference in them is only listed.
+	aside aside
 }
 
 // A blob is data that has neither fields nor words.
 type blob string
 
-var (
-	// transportHeader matches the headers that describe the server, the connection or the moment, and
-	// those that only follow from the body or from a file's time.
-	transportHeader = lazyregexp.New(`^(age|connection|content-(encoding|length)|date|etag|expires|grpc-(accept-)?encoding|` +
-		`grpc-status|keep-alive|last-modified|server|server-timing|trailer|transfer-encoding|via|x-powered-by|x-runtime)$`)
-	// stableHeader matches the headers that are compared with a recording, which cannot show whether another
-	// one changes with each request.
-	stableHeader = lazyregexp.New(`^(access-control-.*|allow|cache-control|content-(disposition|language|range|type)|` +
-		`grpc-message|link|location|www-authenticate)$`)
-	// characterReference matches a character of HTML by number. Sites spell addresses so at random, against spam.
-	characterReference = lazyregexp.New(`&#(\d+|[xX][[:xdigit:]]+);`)
-)
+// characterReference matches a character of HTML by number. Sites spell addresses so at random, against spam.
+var characterReference = lazyregexp.New(`&#(\d+|[xX][[:xdigit:]]+);`)
 
 // newDocument returns the response of d without the ignored parts. isLive says that the baseline can
 // show which headers change by themselves.
 func (m *memo) newDocument(d inspector.Detail, isLive bool) document {
-	rules, values := m.rules, map[string][]string{}
-	for _, f := range slices.Concat(d.Response.Header, d.Response.Trailer) {
-		name, value := strings.ToLower(f.Name), f.Value
-		switch name {
-		case "content-type": // servers spell it in several ways
-			value = strings.ToLower(strings.ReplaceAll(value, " ", ""))
-		case "location":
-			host := d.Request.Header.Get("host")
-			value = strings.TrimPrefix(value, "http://"+host)
-			if !isLive { // a browser's recording has been through TLS
-				value = strings.TrimPrefix(value, "https://"+host)
-			}
-		}
-		carriesMeaning := stableHeader.MatchString(name) || (isLive && !transportHeader.MatchString(name))
-		if !rules.isIgnored(func(ignored string) bool { return strings.EqualFold(ignored, name) }) && carriesMeaning {
-			values[name] = append(values[name], rules.cleanText(value, false))
-		}
-	}
-	doc := document{header: map[string]any{}, body: m.cleanBody(d)}
-	for name := range values {
-		doc.header[name] = strings.Join(slices.Sorted(slices.Values(values[name])), ", ")
-	}
-	return doc
+	body := m.cleanBody(d)
+	c := cleaner{rules: m.rules, aside: maps.Clone(body.aside), needsPaths: true}
+	header := c.cleanHeader(d, isLive)
+	return document{header: header, body: body.cleaned, aside: c.aside}
 }
 
-// listMasked returns the fields that have a masked value, sorted.
-func (d document) listMasked() []string {
+// listMasked returns the fields that have a masked value, sorted. isBinary says that the body is not text.
+func (d document) listMasked(isBinary bool) []string {
 	fields := map[string]bool{}
 	var visit func(path string, v any)
 	visit = func(path string, v any) {
 		switch v := v.(type) {
-		case string:
-			if strings.Contains(v, maskedValue) {
+		case string, blob:
+			if text := fmt.Sprint(v); strings.Contains(text, maskedValue) || (isBinary && strings.Contains(text, maskedBytes)) {
 				fields[cmp.Or(path, wholeBody)] = true
 			}
 		case []any:
@@ -93,8 +67,7 @@ func (d document) listMasked() []string {
 
 // decodeBody returns the response of d as a value for document.body. Several gRPC messages form a list.
 func (rules Rules) decodeBody(d inspector.Detail, decoder *treeDecoder) any {
-	kind := d.Response.Header.Get("content-type")
-	isProto := (strings.Contains(kind, "proto") || strings.Contains(kind, "grpc")) && !strings.Contains(kind, "json")
+	isProto := isProtobuf(d.Response.Header.Get("content-type"))
 	var parts []any
 	for _, part := range d.Response.Parts() {
 		if isProto && inspector.IsProto([]byte(part)) {
@@ -107,6 +80,10 @@ func (rules Rules) decodeBody(d inspector.Detail, decoder *treeDecoder) any {
 		return parts[0]
 	}
 	return parts
+}
+
+func isProtobuf(contentType string) bool {
+	return (strings.Contains(contentType, "proto") || strings.Contains(contentType, "grpc")) && !strings.Contains(contentType, "json")
 }
 
 // decodeData returns the tree of JSON, any other text as a string, or else a blob.

@@ -9,8 +9,12 @@ import (
 	"trivet/local/requests/inspector"
 )
 
-// clockFace is the time after which a time of day can look the same.
-const clockFace = 12 * time.Hour
+const (
+	// clockFace is the time after which a time of day can look the same.
+	clockFace = 12 * time.Hour
+	// maxLookBack is how long before the present a time can be that moves with it, such as the start of "the last year".
+	maxLookBack = 400 * 24 * time.Hour
+)
 
 var (
 	// timePart matches a time of day, a number, a word or any other character.
@@ -21,8 +25,8 @@ var (
 	clockLayouts = map[string]time.Duration{"15:04": time.Minute, time.TimeOnly: time.Second}
 )
 
-// elapsed is the time between the answers of the earlier build and those of the present one. Repeats cannot show all that
-// changes in that time: a clock without seconds stands still during a catch.
+// elapsed is the time between a recording and the answers of the build. Repeats cannot show all that
+// changes in that time: a clock without seconds stands still during them.
 type elapsed struct {
 	// from is the start of the first answer, and to the end of the last.
 	from, to time.Time
@@ -30,22 +34,24 @@ type elapsed struct {
 	least time.Duration
 }
 
-func measureElapsed(firstOld, lastOld, firstNew, lastNew inspector.Detail) elapsed {
+func measureElapsed(old, firstNew, lastNew inspector.Detail) elapsed {
 	return elapsed{
-		from: firstOld.Start, to: lastNew.Start.Add(lastNew.Duration),
-		least: firstNew.Start.Sub(lastOld.Start) - lastOld.Duration,
+		from: old.Start, to: lastNew.Start.Add(lastNew.Duration),
+		least: firstNew.Start.Sub(old.Start) - old.Duration,
 	}
 }
 
-// excuses reports whether the passing of time explains a finding.
-func (e elapsed) excuses(f finding) bool {
-	isOutOfRange := f.claim.property == inRange || f.claim.property == sameMagnitude
-	switch {
-	case f.was == f.now || f.claim.property == sameFormat:
+// isDrift reports whether a finding is about a number that is known to move, and has only gone on or started again.
+func isDrift(f finding) bool {
+	// A list that has lost nearly all of its items is still wrong.
+	isOutOfRange := f.claim.property == inRange || (f.claim.property == sameMagnitude && !isSize(f.Field))
+	return isOutOfRange && parseTimestamp(f.was).format == ""
+}
+
+// explains reports whether the passing of time explains a finding.
+func (e elapsed) explains(f finding) bool {
+	if f.was == f.now || f.claim.property == sameFormat {
 		return false
-	case isOutOfRange && parseTimestamp(f.was).format == "":
-		// A counter has gone on or started again. A list that has lost nearly all of its items is still wrong.
-		return f.claim.property == inRange || !isSize(f.Field)
 	}
 	// Without a year nearby, a number that goes from 2 to 3 overnight is no date.
 	isInDate := strings.Contains(f.Was, e.from.Format("2006"))
@@ -75,7 +81,8 @@ func (e elapsed) hasAdvanced(was, now string) bool {
 	}
 	a, b := parseTimestamp(was), parseTimestamp(now)
 	step := b.Sub(a.Time)
-	return a.hasFormatOf(b) && e.least-time.Second <= step && step <= most+time.Second
+	isRecent := e.from.Sub(a.Time) < maxLookBack // an older one is stored, or is just a large number
+	return a.hasFormatOf(b) && isRecent && e.least-time.Second <= step && step <= most+time.Second
 }
 
 // areReadings reports whether one of the layouts gives the two words for the times of the answers.

@@ -1,25 +1,13 @@
 package verdict
 
 import (
-	"cmp"
-	"maps"
 	"regexp"
-	"slices"
 	"strings"
 
 	"trivet/internal/lazyregexp"
-	"trivet/local/requests/inspector"
 )
 
 var (
-	// staticLink matches the extension and the query of a link to a static file.
-	staticLink = lazyregexp.New(`\.(avif|s?css|eot|gif|ico|jpe?g|m?[jt]sx?|[ot]tf|png|svg|vue|wasm|webmanifest|webp|woff2?)` +
-		`\?[\w.=&;%-]+`)
-	// cacheBuster matches a parameter of such a link that differs in each checkout: one without a name, a version,
-	// or a file's time or hash under any name. Other parameters, such as the width of an image, can be wrong.
-	cacheBuster = lazyregexp.New(`^(amp;)?((v=|ver=|version=)?[\w.-]+|[\w-]+=[\w.-]*[[:xdigit:]]{8}[\w.-]*)$`)
-	// paddedDay matches the space with which ctime pads a day, and which would shift the words of a later date.
-	paddedDay = lazyregexp.New(` ( \d \d\d:\d\d:\d\d )`)
 	// nameList matches the values of --ignore that are not regular expressions.
 	nameList = lazyregexp.New(`^([\pL\pN_.,:/%@$-]|\[\])+$`)
 	// fieldEscaper keeps a path usable in a nameList.
@@ -64,88 +52,6 @@ func (rules Rules) isIgnored(matches func(name string) bool) (ignored bool) {
 		}
 	}
 	return ignored
-}
-
-// cleanText removes the ignored parts of a string, or of a whole body.
-func (rules Rules) cleanText(text string, isBody bool) string {
-	for _, i := range rules.Ignore {
-		if !i.isName || isBody {
-			rest := i.pattern.ReplaceAllString(text, "")
-			i.matched, text = i.matched || rest != text, rest
-		}
-	}
-	// Most strings have none of these, and a search by a regular expression is slow.
-	if strings.Contains(text, "  ") {
-		text = paddedDay.ReplaceAllString(text, "$1")
-	}
-	if strings.Contains(text, "?") {
-		text = staticLink.ReplaceAllStringFunc(text, removeCacheBusters)
-	}
-	if inspector.HasPlaceholder(text) { // its number depends on those before it
-		text = inspector.Placeholder.ReplaceAllString(text, maskedValue)
-	}
-	return text
-}
-
-func removeCacheBusters(link string) string {
-	file, query, _ := strings.Cut(link, "?")
-	kept := slices.DeleteFunc(strings.Split(query, "&"), cacheBuster.MatchString)
-	return strings.TrimSuffix(file+"?"+strings.Join(kept, "&"), "?")
-}
-
-// cleanTree returns v, which is at path, without its ignored parts. It copies what it changes.
-func (rules Rules) cleanTree(path string, v any) (_ any, changed bool) {
-	switch v := v.(type) {
-	case string:
-		if cleaned := rules.cleanText(v, path == ""); cleaned != v {
-			return cleaned, true
-		}
-	case []any:
-		if cleaned := rules.cleanList(path, v); cleaned != nil {
-			return cleaned, true
-		}
-	case map[string]any:
-		if cleaned := rules.cleanObject(path, v); cleaned != nil {
-			return cleaned, true
-		}
-	}
-	return v, false
-}
-
-// cleanList returns nil if there is nothing to remove.
-func (rules Rules) cleanList(path string, list []any) (cleaned []any) {
-	path = cmp.Or(path, ".") + "[]"
-	for i, item := range list {
-		if item, changed := rules.cleanTree(path, item); changed {
-			if cleaned == nil {
-				cleaned = slices.Clone(list)
-			}
-			cleaned[i] = item
-		}
-	}
-	return cleaned
-}
-
-// cleanObject returns nil if there is nothing to remove.
-func (rules Rules) cleanObject(path string, object map[string]any) (cleaned map[string]any) {
-	edit := func() map[string]any {
-		if cleaned == nil {
-			cleaned = maps.Clone(object)
-		}
-		return cleaned
-	}
-	for key, member := range object {
-		field := "." // without names to ignore, it matters only that this is not the whole body
-		if rules.Ignore != nil {
-			field = joinField(path, key)
-		}
-		if rules.isIgnored(func(name string) bool { return namesField(name, field) }) {
-			delete(edit(), key)
-		} else if member, changed := rules.cleanTree(field, member); changed {
-			edit()[key] = member
-		}
-	}
-	return cleaned
 }
 
 // namesField reports whether name is the path of a field, or its end. It may leave out each "[]".

@@ -3,6 +3,7 @@ package verdict
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"trivet/local/requests/inspector"
 )
@@ -24,9 +25,9 @@ type memo struct {
 // A decodedBody is the body of a response as a value for document.body.
 type decodedBody struct {
 	target, kind, content string
-	// cleaned is tree without the ignored parts, once isCleaned is set.
+	// cleaned is tree without the ignored parts and those in aside. Both are valid once aside is not nil.
 	tree, cleaned any
-	isCleaned     bool
+	aside         aside
 }
 
 // recall returns the first of items that matches, or else a new one from create. It makes that the first.
@@ -52,14 +53,16 @@ func (m *memo) decodeBody(d inspector.Detail) *decodedBody {
 	})
 }
 
-// cleanBody returns the body of d without the ignored parts.
-func (m *memo) cleanBody(d inspector.Detail) any {
+// cleanBody returns the body of d, which it has cleaned.
+func (m *memo) cleanBody(d inspector.Detail) *decodedBody {
 	b := m.decodeBody(d)
-	if !b.isCleaned {
-		b.cleaned, _ = m.rules.cleanTree("", b.tree)
-		b.isCleaned = true
+	if b.aside == nil {
+		c := cleaner{rules: m.rules, aside: aside{}, isProto: isProtobuf(b.kind)}
+		c.needsPaths = m.rules.Ignore != nil || c.isProto || strings.Contains(b.content, "?")
+		b.cleaned, _ = c.cleanTree("", b.tree)
+		b.aside = c.aside
 	}
-	return b.cleaned
+	return b
 }
 
 // A bodyComparison is the comparison of three bodies. It holds for any function that excuses the same findings.

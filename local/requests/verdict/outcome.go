@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httppath"
 	"trivet/internal/lazyregexp"
@@ -17,7 +19,38 @@ import (
 )
 
 // HasFailed reports whether d has ended early, with an error status, or with GraphQL's errors.
-func HasFailed(d inspector.Detail) bool { return d.Failed() || HasGraphQLErrors(d) }
+func HasFailed(d inspector.Detail) bool {
+	code := findGRPCCode(d)
+	return d.Failed() || (code != "" && code != "0") || HasGraphQLErrors(d)
+}
+
+// ExplainUnknownStatus returns why the HTTP status of d does not tell whether the request has worked, or "".
+func ExplainUnknownStatus(d inspector.Detail) string {
+	switch {
+	case d.Status/100 != 2:
+	case isGRPC(d) && findGRPCCode(d) == "":
+		return "the response has no gRPC status that can be read"
+	case d.Response.Partial && NeedsContent(d):
+		return "the response is incomplete, and may have GraphQL errors"
+	}
+	return ""
+}
+
+// webTrailer matches the status in the last frame of gRPC-Web, which has its trailers in the body.
+var webTrailer = lazyregexp.New(`(?im)^grpc-status: ?(\d+)\r?$`)
+
+// findGRPCCode returns the number of the gRPC status of d, or "".
+func findGRPCCode(d inspector.Detail) string {
+	code := cmp.Or(d.Response.Trailer.Get("grpc-status"), d.Response.Header.Get("grpc-status"))
+	if code != "" || !strings.HasPrefix(d.Response.Header.Get("content-type"), "application/grpc-web") {
+		return code
+	}
+	parts := d.Response.Parts()
+	if match := webTrailer.FindStringSubmatch(parts[len(parts)-1]); match != nil {
+		return match[1]
+	}
+	return ""
+}
 
 // FormatStatus returns the status of d: a number, a gRPC code, "200 with errors" for GraphQL, or "no response".
 func FormatStatus(d inspector.Detail) string {
@@ -26,6 +59,9 @@ func FormatStatus(d inspector.Detail) string {
 	}
 	if HasGraphQLErrors(d) {
 		return strconv.Itoa(d.Status) + " with errors"
+	}
+	if code, err := strconv.ParseUint(findGRPCCode(d), 10, 32); err == nil {
+		return codes.Code(code).String()
 	}
 	return cmp.Or(d.GRPCStatus, strconv.Itoa(d.Status))
 }
@@ -65,6 +101,7 @@ func explainOutcome(d inspector.Detail) string {
 
 var (
 	loginRoute    = lazyregexp.New(`(?i)\b((log|sign)[-_]?(in|on)|auth|authorize|oauth2?|sso|sessions?/new)\b`)
+	passwordRoute = lazyregexp.New(`(?i)passw|regist|sign[-_]?up`)
 	passwordInput = lazyregexp.New(`(?i)^<input[^>]+type=["']?password`)
 )
 
@@ -86,14 +123,33 @@ func hasPasswordInput(page string) bool {
 	return false
 }
 
-// hasLostLogin reports whether now denies the request or leads to a form for a password, and recorded did not.
-func hasLostLogin(recorded, now inspector.Detail) bool {
-	asksForLogin := func(d inspector.Detail) bool {
-		redirect := findRedirect(d)
-		return slices.Contains([]string{"401", "403", "Unauthenticated"}, FormatStatus(d)) ||
-			(redirect != "" && loginRoute.MatchString(redirect)) || hasPasswordInput(d.Response.Content)
+// HasLostLogin reports whether now denies the request or leads to a form for a password, and recorded did not do the same.
+func HasLostLogin(recorded, now inspector.Detail) bool {
+	sign := findLoginSign(now)
+	return sign != "" && sign != findLoginSign(recorded)
+}
+
+// formSign is the result of [findLoginSign] for a page.
+const formSign = "a form for a password"
+
+// findLoginSign returns the way in which d asks for a login, or "".
+func findLoginSign(d inspector.Detail) string {
+	status, redirect := FormatStatus(d), findRedirect(d)
+	switch {
+	case slices.Contains([]string{"401", "403", "Unauthenticated"}, status):
+		return status
+	case redirect != "" && loginRoute.MatchString(redirect):
+		return "redirect"
+	case !hasPasswordInput(d.Response.Content):
+		return ""
 	}
-	return asksForLogin(now) && !asksForLogin(recorded)
+	// The form is the right answer to a request for it, and on a page for somebody who is logged in.
+	path, _, _ := strings.Cut(d.FullTarget, "?")
+	isAskedFor := d.Method == http.MethodGet && (loginRoute.MatchString(path) || passwordRoute.MatchString(path))
+	if isAskedFor || hasLogoutLink(d.Response.Content) {
+		return ""
+	}
+	return formSign
 }
 
 var (
@@ -138,12 +194,12 @@ func (m *memo) explainStale(recorded, now inspector.Detail) string {
 	}
 	// Some APIs report errors with the status 200. gRPC does not, and it leaves out each field that is empty.
 	lostMostFields := len(lost) > 0 && 2*len(lost) >= len(before) && !now.Response.Partial && !isGRPC(recorded)
-	switch lostLogin := hasLostLogin(recorded, now); {
+	switch lostLogin := HasLostLogin(recorded, now); {
 	case now.Aborted:
 		return "no complete response"
 	case recorded.Status == 0: // there is nothing to go by
 	case lostLogin && formatOutcome(now) == was:
-		return "a form for a password, so the login has probably expired"
+		return formSign + ", so the login has probably expired"
 	case lostLogin:
 		return fmt.Sprintf("%s instead of %s, so the login has probably expired", formatOutcome(now), was)
 	case !strings.HasPrefix(was, FormatStatus(now)):
@@ -159,7 +215,7 @@ func (m *memo) explainStale(recorded, now inspector.Detail) string {
 func toOutcome(d inspector.Detail) httpcatch.Outcome {
 	o := httpcatch.Outcome{
 		Status: d.Status, Ending: carrierv1.Caught_ENDING_COMPLETE, GRPC: isGRPC(d),
-		GRPCStatus: cmp.Or(d.Response.Trailer.Get("grpc-status"), d.Response.Header.Get("grpc-status")),
+		GRPCStatus: findGRPCCode(d),
 	}
 	if HasGraphQLErrors(d) { // as for gRPC, the class of a status says whether the call has worked
 		o.Status = http.StatusInternalServerError

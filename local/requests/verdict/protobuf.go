@@ -4,9 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -114,10 +112,6 @@ func decodeByNumber(message []byte, depth int) map[string]any {
 	}
 	fields := map[string]any{}
 	for number, values := range repeated {
-		// A map is sent as a list in any order.
-		if !slices.ContainsFunc(values, func(v any) bool { return !isMapEntry(v) }) {
-			slices.SortFunc(values, func(a, b any) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
-		}
 		fields[strconv.Itoa(number)] = values
 		if len(values) == 1 {
 			fields[strconv.Itoa(number)] = values[0]
@@ -132,5 +126,5 @@ func isMapEntry(v any) bool {
 	for number := range message {
 		ok = ok && (number == "1" || number == "2")
 	}
-	return ok
+	return ok && len(message) > 0
 }

@@ -111,6 +111,9 @@ func listBroken(words triple[string]) []property {
 	if words.now == "" && words.before != "" && words.after != "" {
 		return []property{sameFormat}
 	}
+	if !strings.HasPrefix(words.now, findCommonLink(words.before, words.after)) {
+		return []property{sameFormat}
+	}
 	if times := mapTriple(words, parseTimestamp); times.before.hasFormatOf(times.after) {
 		return listBrokenOfTimes(times)
 	}
@@ -129,6 +132,16 @@ func listBroken(words triple[string]) []property {
 		return []property{sameFormat}
 	}
 	return nil
+}
+
+// findCommonLink returns the start of two links that differ only from the value of a parameter on, or "".
+func findCommonLink(a, b string) string {
+	common := a[:measureCommonPrefix(a, b)]
+	link := common[:strings.LastIndexByte(common, '=')+1]
+	if !strings.Contains(link, "?") {
+		return ""
+	}
+	return link
 }
 
 func listBrokenOfTimes(times triple[timestamp]) []property {

@@ -74,7 +74,7 @@ func TestRepeatedBodiesAreWorkedOnOnce(t *testing.T) {
 		t.Errorf("a further round takes %v allocations", allocations)
 	}
 	docs := triple[document]{before: m.newDocument(was, true), now: m.newDocument(now, true), after: m.newDocument(was, true)}
-	if c := m.compare(docs, func(finding) bool { return true }); c.findings != nil || !c.loose[".[].price"] {
+	if c := m.compare(docs, func(finding) bool { return true }); c.findings != nil {
 		t.Errorf("with an excuse, the findings are %+v", c.findings)
 	}
 }

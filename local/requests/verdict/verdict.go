@@ -10,24 +10,36 @@
 // only if it recurs in fresh rounds, and if the baseline passes the same test when it is judged by its own
 // answers. A place that changes gets more rounds, in which it may stand still (check.go and evidence.go).
 //
-// A program that is edited in place leaves no live baseline. The same rule is then applied to the answers that it
-// gave during the catch, with allowance for the time that has passed (earlier.go and elapsed.go).
+// A recording, or a baseline's answer to a write, is one answer, which cannot show what varies. A difference from it
+// needs evidence from other recordings (recorded.go and siblings.go).
+//
+// Where evidence cannot be had, a rule of thumb may excuse a difference. The result then lists it (excuse.go, header.go,
+// clean.go, varying.go and elapsed.go).
 package verdict
 
 import (
-	"cmp"
 	"fmt"
-	"net/http"
 	"slices"
-	"strings"
 
-	"trivet/internal/errs"
 	"trivet/internal/http/httpcatch"
-	"trivet/local/requests/inspector"
 )
 
-// PossibleWrites is the reason for which a batch leaves out the requests that are not known to be reads.
-const PossibleWrites = "possible writes"
+// A Verdict says whether a request or a run has passed.
+type Verdict int
+
+const (
+	// NotKnown is the zero value, so that only evidence leads to Good.
+	NotKnown Verdict = iota
+	// Good means that a check was made, and has found nothing wrong.
+	Good
+	// Bad means that a check has failed.
+	Bad
+)
+
+// MarshalText implements [encoding.TextMarshaler].
+func (v Verdict) MarshalText() ([]byte, error) {
+	return []byte([...]string{NotKnown: "unknown", Good: "passed", Bad: "failed"}[v]), nil
+}
 
 // Rules say which requests are sent, and which responses pass.
 type Rules struct {
@@ -49,32 +61,43 @@ type Rules struct {
 	Earlier bool
 }
 
+// judges reports whether the user has asked for a verdict.
+func (rules Rules) judges() bool { return rules.Diff || rules.Expect != nil }
+
 // A Report collects the outcome of a run.
 type Report struct {
+	// Verdict is set by [Report.Conclude].
+	Verdict Verdict `json:"verdict"`
 	// Sent counts the requests that got an outcome, Failed those that broke a rule, and Compared
 	// those whose body was compared. Loose counts those of the last that have passed with Loose or Masked fields.
 	Sent     int `json:"sent"`
 	Failed   int `json:"failed"`
 	Compared int `json:"compared"`
 	Loose    int `json:"loose"`
-	// Sporadic counts the requests that have passed with Sporadic fields.
+	// Sporadic and Excused count the requests that have passed with the fields of those names.
 	Sporadic int `json:"sporadic"`
+	Excused  int `json:"excused"`
 	// NotChecked counts by reason the requests that were not sent, or that could be neither passed nor failed.
 	NotChecked map[string]int `json:"notChecked"`
 	// SkippedWrites lists the routes of the possible writes among them.
 	SkippedWrites []string `json:"skippedWrites,omitempty"`
-	Results       []Result `json:"results"`
+	// ExcusedFailures describes the skipped requests whose recording has failed, and why they need no check.
+	ExcusedFailures []string `json:"excusedFailures,omitempty"`
+	Results         []Result `json:"results"`
 
 	rules  Rules
 	routes map[string]*routeMemory
 	// trial is the latest. It is large, so each takes the place of the one before.
-	trial trial
-	// skippedFailures describes the skipped requests whose recording does not meet Expect.
-	skippedFailures []string
+	trial    trial
+	siblings siblings
+	// skipped counts the requests for the user's program that are not sent, and skipGaps describes those that forbid a pass.
+	skipped  int
+	skipGaps []string
 }
 
 // A Result is the outcome of one request.
 type Result struct {
+	Verdict Verdict `json:"verdict"`
 	// Request names the recording. Replay is the ID of the new request, if it is kept.
 	Request string `json:"request"`
 	Replay  string `json:"replay,omitempty"`
@@ -94,146 +117,57 @@ type Result struct {
 	LostLogin bool `json:"-"`
 	// Stale is set if the request was not checked because it no longer does what it did when it was recorded.
 	Stale bool `json:"-"`
-	// Loose lists the fields that change by themselves, so that only their type, format or range was compared.
+	// Varies is set if the request was not checked because a field varies in the build, and may not have done so before.
+	Varies bool `json:"-"`
+	// Loose lists the fields that were seen to change by themselves, so that only their type, format or range was compared.
 	Loose []string `json:"loose,omitempty"`
 	// Sporadic lists the fields in which only the build has differed, but too rarely for that to count.
 	Sporadic []string `json:"sporadic,omitempty"`
-	// Masked lists the fields with values that were not compared, because the baseline has them masked.
+	// Masked lists the fields with values that were not compared, because only their masks are on this machine.
 	Masked []string `json:"masked,omitempty"`
+	// Excused lists the differences that a rule of thumb has let pass.
+	Excused []Excuse `json:"excused,omitempty"`
 	// Notes do not change the verdict.
 	Notes []string `json:"notes,omitempty"`
+
+	// hadFailed is set if the recording is a failure.
+	hadFailed bool
 }
 
-// Plan returns the requests to send and an empty report. It fails if a request is damaged or lacks a credential, so
-// that a batch does not stop halfway. A single request is skipped only for rules.Host.
-func Plan(all []*inspector.Request, rules Rules) (send []*inspector.Request, _ *Report, _ error) {
-	report := &Report{NotChecked: map[string]int{}, rules: rules, routes: map[string]*routeMemory{}}
-	report.rules.Host = cmp.Or(rules.Host, findBusiestHost(all))
-	reasons := rules.explainSkips(all)
-	for i, r := range all {
-		if reasons[i] == "" && r.Err == nil {
-			send = append(send, r)
-		} else if err := report.addUnsent(r, reasons[i]); err != nil {
-			return nil, nil, err
-		}
-	}
-	report.Results = make([]Result, 0, len(send))
-	return send, report, nil
-}
-
-// ListCandidates returns the requests that [Plan] may send once rules.Schema is known.
-func ListCandidates(all []*inspector.Request, rules Rules) (candidates []*inspector.Request) {
-	for i, reason := range rules.explainSkips(all) {
-		if r := all[i]; r.Err == nil && (reason == "" || (reason == PossibleWrites && MayHaveSchema(r))) {
-			candidates = append(candidates, r)
-		}
-	}
-	return candidates
-}
-
-// explainSkips returns for each request the reason to leave it out, or "".
-func (rules Rules) explainSkips(all []*inspector.Request) []string {
-	choseHost := rules.Host != ""
-	if !choseHost {
-		rules.Host = findBusiestHost(all)
-	}
-	reasons := make([]string, len(all))
-	for i, r := range all {
-		if len(all) > 1 || (choseHost && rules.isForOtherHost(r)) {
-			reasons[i] = rules.explainSkip(r)
-		}
-	}
-	return reasons
-}
-
-// addUnsent counts a request that is skipped for a reason. Without one, it returns the error that r cannot be sent.
-func (p *Report) addUnsent(r *inspector.Request, reason string) error {
-	isJudged := p.rules.Expect != nil && r.Status != http.StatusSwitchingProtocols && !r.Asset && !p.rules.isForOtherHost(r)
-	hidesFailure := isJudged && (r.Failed() || !p.rules.Expect.MatchStatus(toOutcome(r.Detail)))
-	if reason != "" {
-		p.NotChecked[reason]++
-	}
-	if reason != "" && reason != PossibleWrites && !hidesFailure {
-		return nil
-	}
-	r, err := r.Whole() // whose route may be shown
-	if err != nil {
-		return err
-	}
-	route := formatRoute(r.Detail)
-	if reason == "" {
-		return fmt.Errorf("cannot replay %s (%s): %w", r.ID, route, r.Err)
-	}
-	if reason == PossibleWrites && !slices.Contains(p.SkippedWrites, route) {
-		p.SkippedWrites = append(p.SkippedWrites, route)
-	}
-	if hidesFailure {
-		p.skippedFailures = append(p.skippedFailures, fmt.Sprintf("%s (%s, was %s) was not sent", r.ID, route, formatOutcome(r.Detail)))
-	}
-	return nil
-}
-
-// findBusiestHost returns the host that has answered the most requests. A blocked tracker may have got more.
-func findBusiestHost(all []*inspector.Request) (host string) {
-	scores := map[string]int{}
-	for _, r := range all {
-		if r.Host == "" || r.Asset {
-			continue
-		}
-		scores[r.Host]++
-		if r.Status != 0 {
-			scores[r.Host] += len(all)
-		}
-		if scores[r.Host] > scores[host] {
-			host = r.Host
-		}
-	}
-	return host
-}
-
-func (rules Rules) isForOtherHost(r *inspector.Request) bool {
-	return r.Host != "" && !strings.EqualFold(r.Host, rules.Host)
-}
-
-func isEventStream(r *inspector.Request) bool {
-	return strings.HasPrefix(r.Response.Header.Get("content-type"), "text/event-stream")
-}
-
-// explainSkip returns the reason to leave r out of a batch, or "".
-func (rules Rules) explainSkip(r *inspector.Request) string {
+// Conclude sets the verdict of a run that has checked all of its requests.
+func (p *Report) Conclude() {
+	hasPassed := func(r Result) bool { return r.Verdict == Good }
 	switch {
-	case r.Status == http.StatusSwitchingProtocols || isEventStream(r):
-		return "WebSockets and event streams"
-	case r.Asset:
-		return "static files"
-	case rules.isForOtherHost(r):
-		return fmt.Sprintf("for another host than %s; to send these instead, add --site %s", rules.Host, errs.ShellQuote(r.Host))
-	case r.Err != nil && !r.NeedsSecrets && !r.Damaged:
-		return errs.From(r.Err).Message
-	case !rules.Writes && !rules.IsRead(r.Detail):
-		return PossibleWrites
+	case p.Failed > 0:
+		p.Verdict = Bad
+	case p.Gaps() == nil && slices.ContainsFunc(p.Results, hasPassed):
+		p.Verdict = Good
 	}
-	return ""
 }
 
 // Gaps describes what has gone unchecked although it may well hide a failure. A run with gaps has not passed.
 func (p *Report) Gaps() []string {
-	gaps := slices.Clone(p.skippedFailures)
+	if !p.rules.judges() {
+		return nil
+	}
 	checked := map[string]bool{}
-	var unchecked []string
 	for _, r := range p.Results {
-		if r.NotChecked == "" {
-			checked[r.Route] = true
-		} else {
-			unchecked = append(unchecked, r.Route)
+		checked[r.Route] = checked[r.Route] || r.Verdict != NotKnown
+	}
+	gaps, unchecked := slices.Clone(p.skipGaps), 0
+	for _, r := range p.Results {
+		if r.Verdict != NotKnown {
+			continue
+		}
+		unchecked++
+		switch gap := "no request for " + r.Route + " could be checked"; {
+		case !checked[r.Route] && !slices.Contains(gaps, gap):
+			gaps = append(gaps, gap)
+		case checked[r.Route] && (r.hadFailed || !r.Stale): // the others of its route stand in only for a success that is out of date
+			gaps = append(gaps, fmt.Sprintf("%s (%s, was %s) could not be checked", r.Request, r.Route, r.Was))
 		}
 	}
-	for _, route := range slices.Compact(slices.Sorted(slices.Values(unchecked))) {
-		if !checked[route] {
-			gaps = append(gaps, "no request for "+route+" could be checked")
-		}
-	}
-	if gaps == nil && 2*len(unchecked) > p.Sent {
+	if gaps == nil && 2*(unchecked+p.skipped) > p.Sent+p.skipped {
 		return []string{"most requests could not be checked"}
 	}
 	return gaps

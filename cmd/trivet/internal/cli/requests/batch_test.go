@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -20,6 +21,8 @@ type scriptedProgram struct {
 	mu      sync.Mutex
 	// seen has the requests that the program has read, by connection.
 	seen [][]string
+	// farewell, if set, is sent when the caller ends a connection.
+	farewell atomic.Pointer[string]
 }
 
 // startScripted starts a program with one thread. script gets the number of a request in its file, from 1, and returns the
@@ -35,6 +38,9 @@ func startScripted(t *testing.T, script func(number int) (response string, keep 
 			for in, keep, isFirst := bufio.NewReader(conn), true, true; keep; isFirst = false {
 				r, err := http.ReadRequest(in)
 				if err != nil {
+					if farewell := p.farewell.Load(); farewell != nil {
+						fmt.Fprint(conn, *farewell)
+					}
 					break
 				}
 				p.note(r.Method+" "+r.RequestURI, isFirst)
@@ -80,24 +86,21 @@ func exportRequests(t *testing.T, methods ...string) (file string, requests []st
 	return write(t, exportOf(entries...)), requests
 }
 
-func TestOnlyReadsShareAConnection(t *testing.T) {
-	m, p := newMachine(t), startScripted(t, func(int) (string, bool) { return okResponse, true })
-	file, want := exportRequests(t, slices.Repeat([]string{"GET", "GET", "GET", "POST"}, 25)...)
-	m.want(0, "replay --expect 2xx --writes "+file+" --to "+p.address, "Passed: 100 requests")
-	connections := p.connections()
-	if diff := cmp.Diff(want, slices.Concat(connections...)); diff != "" {
-		t.Errorf("requests (-want +got):\n%s", diff)
-	}
-	for _, requests := range connections {
-		if slices.ContainsFunc(requests[1:], func(r string) bool { return strings.HasPrefix(r, "POST") }) {
-			t.Errorf("a write has followed another request on its connection: %q", requests)
+func TestOnlyABatchOfReadsSharesConnections(t *testing.T) {
+	for last, shares := range map[string]bool{"GET": true, "POST": false} {
+		m, p := newMachine(t), startScripted(t, func(int) (string, bool) { return okResponse, true })
+		file, want := exportRequests(t, append(slices.Repeat([]string{"GET"}, 99), last)...)
+		m.want(0, "replay --expect 2xx --writes "+file+" --to "+p.address, "Passed: 100 requests")
+		connections := p.connections()
+		if diff := cmp.Diff(want, slices.Concat(connections...)); diff != "" {
+			t.Errorf("requests (-want +got):\n%s", diff)
 		}
-	}
-	if len(connections) == len(want) {
-		t.Error("each request has had a connection of its own")
-	}
-	if out := m.want(0, "replay --list"); strings.Contains(out, "a.har") || strings.Contains(out, "GET") {
-		t.Errorf("the history has replays that have passed:\n%s", out)
+		if (len(connections) < len(want)) != shares {
+			t.Errorf("with a %s at the end, %d requests have had %d connections", last, len(want), len(connections))
+		}
+		if out := m.want(0, "replay --list"); strings.Contains(out, "a.har") || strings.Contains(out, "GET") {
+			t.Errorf("the history has replays that have passed:\n%s", out)
+		}
 	}
 }
 
@@ -167,7 +170,7 @@ func TestLargeFile(t *testing.T) {
 		w.Header().Set("Content-Type", map[string]string{"GET": "text/plain", "POST": "application/json"}[r.Method])
 		fmt.Fprint(w, map[string]string{"GET": page, "POST": data}[r.Method])
 	})
-	out := m.want(0, p.replay(file)+" --diff", "no difference in 7 requests", "query Cart", "POST /enter/") +
+	out := m.want(1, p.replay(file)+" --diff", "ok    GET /page: 6 requests", "ok    query Cart", "POST /enter/") +
 		m.want(1, p.replay(file)+" --expect 2xx", "was not sent") +
 		m.want(0, "replay --show "+file, "Request b.har#8", `"token"`) +
 		m.want(0, "replay --show "+file+"#7", "Request b.har#7")

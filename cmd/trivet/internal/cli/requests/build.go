@@ -65,6 +65,16 @@ func (b *ownBuild) settle(d inspector.Detail, keep bool) error {
 	return nil
 }
 
+// share says whether reads may share a connection.
+func (b *ownBuild) share(shares bool) {
+	if b.sender != nil {
+		b.sender.Shares = shares
+	}
+}
+
+// mayHaveMixedUp is [inspector.Sender.MayHaveMixedUp].
+func (b *ownBuild) mayHaveMixedUp() bool { return b.sender != nil && b.sender.MayHaveMixedUp() }
+
 func (b *ownBuild) close() {
 	if b.sender != nil {
 		b.sender.Close()

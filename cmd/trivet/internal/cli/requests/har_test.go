@@ -110,8 +110,9 @@ func TestSkippedHostsAndStaticFilesAreNoGap(t *testing.T) {
 		entryFor("https://a.test/logo", 404, "text/html", "not found", `,"_resourceType":"image"`),
 		entryFor("chrome-extension://abc/a", 0, "", "", ""),
 	))
-	m.want(0, p.replay(file)+" --expect 2xx", "Passed: 1 request")
-	p.wantSeen(t, "GET /|")
+	m.want(0, p.replay(file)+" --expect 2xx", "Passed: 2 requests",
+		"Left out: b.har#1 (GET /hit, was no response): another site", "Left out: b.har#4 (GET /favicon.ico, was 404)")
+	p.wantSeen(t, "GET /|", "GET /logo|")
 }
 
 func TestExportsAsPeopleSaveThem(t *testing.T) {
@@ -242,7 +243,8 @@ func TestCredentialIsMaskedInEveryEntry(t *testing.T) {
 	newMachine(t).want(0, same.replay(file+"#2")+" --diff", "masked")
 	page := `<p>Total 8</p><a href="/cart/` + late + `">Cart</a> or ` + late
 	pages := m.save(get("/page", page), named)
-	m.want(0, startProgram(t, respond(page)).replay(pages+"#1")+" --diff --baseline recording", "masked")
+	m.want(0, startProgram(t, respond(page)).replay(pages+"#1")+" --diff --baseline recording", "Passed")
+	m.want(1, startProgram(t, respond(strings.ReplaceAll(page, "7dec", "7ded"))).replay(pages+"#1")+" --diff", "another masked value")
 	m.want(1, startProgram(t, respond(strings.Replace(page, "8", "9", 1))).replay(pages+"#1")+" --diff --baseline recording", "Total 9")
 	m.want(1, startProgram(t, respond(`{"id":null}`)).replay(file+"#2")+" --diff --baseline recording", ".id is")
 }

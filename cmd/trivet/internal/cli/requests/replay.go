@@ -79,8 +79,14 @@ reports the difference only if it appears again. Without a cluster, --diff
 compares with the recorded response. For your own programs under "trivet dev",
 it compares with the responses that the catch saved before your change.
 
+Every difference counts, unless the baseline was seen to vary there or --ignore
+names it. The output lists what a rule of thumb has excused, such as a version in
+a link to a static file.
+
 The exit code is 1 if the check of --expect or --diff fails. It is also 1 if a
-whole route, or most of the requests, could not be checked.`,
+request that failed in the recording, or most of the requests, were not checked,
+or if a request was sent and could not be judged. A successful request that is
+out of date counts only if no other request of its route could be checked.`,
 		Example: `  # Send the last request to your program
   trivet replay
 

@@ -35,12 +35,14 @@ type machine struct {
 	dir string
 	// port is that of the pod.
 	port int
+	// masking is that of a catch.
+	masking capture.Masking
 }
 
 func newMachine(t *testing.T) *machine {
 	fx := clitest.New(t, 0, NewReplayCommand, NewCatchCommand)
 	_ = os.Remove(fx.Config)
-	return &machine{fx, filepath.Dir(fx.Config), 1}
+	return &machine{Fixture: fx, dir: filepath.Dir(fx.Config), port: 1}
 }
 
 func check(t *testing.T, err error) {
@@ -59,7 +61,7 @@ func get(target, response string) exchange {
 
 // save does what "catch --save" does with the copies from a node, and returns the file.
 func (m *machine) save(exchanges ...exchange) string {
-	path, store := filepath.Join(m.T.TempDir(), "a.har"), &capture.Store{Cluster: "context mine"}
+	path, store := filepath.Join(m.T.TempDir(), "a.har"), &capture.Store{Cluster: "context mine", Masking: m.masking}
 	run, err := inspector.NewRun(m.dir, store)
 	check(m.T, err)
 	run.KeepEvicted()
@@ -170,8 +172,8 @@ func gzipped(s string) string {
 
 func TestDiffOfHundredRequests(t *testing.T) {
 	order := func(path string, price int) string {
-		return fmt.Sprintf(`{"path":%q,"served":%q,"trace":%q,"token":%q,"items":[{"lineId":%d,"price":%d}]}`,
-			path, time.Now().Format(time.RFC3339Nano), uuid.New(), uuid.New(), rand.Int(), price)
+		return fmt.Sprintf(`{"path":%q,"served":%q,"trace":%q,"token":%q,"items":[{"lineId":%q,"price":%d}]}`,
+			path, time.Now().Format(time.RFC3339Nano), uuid.New(), uuid.New(), uuid.New(), price)
 	}
 	var caught []exchange
 	for i := range 100 {
@@ -185,7 +187,8 @@ func TestDiffOfHundredRequests(t *testing.T) {
 		fmt.Fprint(w, order(r.URL.Path, 5+strings.Count(r.URL.Path, "/42")))
 	})
 	const priceDiffers = ".items[].price is 5 in the recording and 6 in your build (1 request)"
-	m.want(1, wrong.replay(file)+" --diff", "with the recording", "The cluster is not used", "FAIL  GET /orders/{id}: 100 of 100", priceDiffers, "add --ignore")
+	m.want(1, wrong.replay(file)+" --diff", "with the recording", "The cluster is not used", "FAIL  GET /orders/{id}: 1 of 100", priceDiffers, "add --ignore")
+	m.want(0, same.replay(file)+" --diff", "Excused: .served (a time", "Excused: .items[].lineId, .token, .trace (it looks random")
 	const ignore = ".items[].lineId,.served,.trace"
 	m.want(0, same.replay(file)+" --diff --ignore "+ignore, "no difference in 100 requests")
 	m.want(1, wrong.replay(file)+" --diff --ignore lineId,served,trace", priceDiffers, "1 of 100 requests failed", "replay --show")
@@ -205,18 +208,18 @@ func TestDiffBodies(t *testing.T) {
 		{`{"a":null}`, `{}`, ".a is null in the recording and absent in"},
 		{`{"a":[]}`, `{"a":null}`, ".a is [] in the recording and null in"},
 		{`[1,2]`, `[1,2,3]`, ".[]: your build has 1 item that the recording lacks, such as 3"},
-		{`[{"a":1},{"a":2}]`, `[{"a":2},{"a":1}]`, `the order of .[] is {"a":1} at index 0 in the recording and {"a":1} at index 1 in`},
+		{`[{"a":1},{"a":2}]`, `[{"a":2},{"a":1}]`, `the order of .[] is {"a":2} at index 1 in the recording and {"a":2} at index 0 in`},
 		{
 			`[{"a":1,"b":1},{"a":2,"b":2},{"a":3,"b":3}]`, `[{"a":2,"b":2},{"a":3,"b":3}]`,
 			`your build lacks 1 item that the recording has, such as {"a":1,"b":1}`,
 		},
 		{`[{"id":1,"n":0},{"id":2,"n":0}]`, `[{"id":3,"n":0},{"id":4,"n":0}]`, `lacks 2 items that the recording has, such as {"id":1,"n":0}`},
 		{`[true,false,false]`, `[false,false,false]`, `.[] is true in the recording and false in`},
-		{`{"pin":1,"next":"/a?token=abc&b=1"}`, `{"pin":22,"next":"/a?token=de&b=1"}`, ""},
+		{`{"pin":1,"next":"/a?token=abc&b=1"}`, `{"pin":22,"next":"/a?token=de&b=1"}`, ".pin is *masked* in the recording and another masked value"},
 		{`{"next":"/a?token=abc&b=1"}`, `{"next":"/a?token=de&b=2"}`, `.next is "/a?token=*masked*&b=1"`},
 		{`{"token":"a"}`, `{}`, "and absent in"},
 		{`{"session":{"a":1}}`, `{"session":null}`, "and null in"},
-		{`<meta name="csrf-token" content="a+/=">`, `<meta name="csrf-token" content="b">`, ""},
+		{`<meta name="csrf-token" content="k3Jd8sQw+/=">`, `<meta name="csrf-token" content="Zp9wLm4Rt8">`, ""},
 		{`<link href="/a.css?1700000000">`, `<link href="/a.css?1800000000">`, ""},
 		{`<img src="/chart.png?id=1">`, `<img src="/chart.png?id=2">`, "id=2"},
 		{`1`, `2`, "body is 1 in the recording and 2 in"},
@@ -239,10 +242,10 @@ func TestDiffBodies(t *testing.T) {
 
 func TestMaskedValuesAreNamed(t *testing.T) {
 	m, p := newMachine(t), startProgram(t, respond(`{"session":{"user":2},"pass_rate":0.1,"n":1}`))
-	file := m.save(get("/", `{"session":{"user":1},"pass_rate":0.9,"n":1}`))
-	m.want(0, p.replay(file)+" --diff", "masked values not compared in: .pass_rate, .session", "1 request; 1 compared only loosely.")
+	file := newMachine(t).save(get("/", `{"session":{"user":1},"pass_rate":0.9,"n":1}`))
+	m.want(0, p.replay(file)+" --diff", "masked values not compared in: .pass_rate, .session", "1 request; 1 compared only loosely")
 	const token = "eyJhbGciOiJub25lIn0.eyJzdWIiOiIxIn0.c2ln"
-	m.want(1, startProgram(t, respond(token)).replay(m.save(get("/", token)))+" --diff", "the whole body is masked")
+	m.want(1, startProgram(t, respond(token)).replay(newMachine(t).save(get("/", token)))+" --diff", "the whole body is masked")
 }
 
 func TestVerdictIsNotBuriedInHeaders(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -65,20 +64,22 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 	if err != nil {
 		return err
 	}
-	run := &replayRun{options: o, app: a, build: build, all: all, planned: requests, report: report, view: reportView{Report: report}}
+	run := &replayRun{options: o, app: a, build: build, all: all, planned: requests, report: report}
 	run.writes = len(slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool { return o.rules.IsRead(r.Detail) }))
 	run.announce(base)
-	err = run.sendAll(ctx, base.build)
+	err = run.sendReliably(ctx, base.build)
+	report = run.report
 	switch {
 	case err == nil:
+		report.Conclude()
 		err = o.findFailure(report)
 	case report.Sent == 0:
 		return err // there is nothing to report
 	default:
 		err = fmt.Errorf("stopped after %d of %d requests: %w", report.Sent, len(requests), err)
 	}
-	run.view.Gaps = report.Gaps()
-	printErr := render.Object(a.Printer(), run.view, func(w io.Writer) error { return run.writeText(w, err == nil) })
+	run.view.Report, run.view.Gaps = report, report.Gaps()
+	printErr := render.Object(a.Printer(), run.view, run.writeText)
 	if report.Failed > 0 && o.rules.Expect != nil && o.address == "" && h.IsOwn(requests[0]) && !h.HasReceiver(requests[0]) {
 		a.Printer().Notef("The replay went to %s itself. If that has not loaded your fix, restart or rebuild it.", requests[0].Workload)
 	}
@@ -122,6 +123,28 @@ func (run *replayRun) announce(base baseline) {
 	if run.writes > 0 && len(run.all) > 1 {
 		p.Notef("Repeating %s with the credentials of the original callers, who may be other people.", stringsx.Count(run.writes, "write"))
 	}
+}
+
+// sendReliably is like sendAll. Reads share connections, which is quicker, and are sent again on connections of their own
+// if the build may have answered one twice. A batch with a write cannot be sent again, and so shares none.
+func (run *replayRun) sendReliably(ctx context.Context, baseline *verdict.Build) error {
+	run.build.share(run.writes == 0)
+	if err := run.sendAll(ctx, baseline); err != nil || !run.build.mayHaveMixedUp() {
+		return err
+	}
+	run.app.Printer().Notef("Your program may have answered a request twice. Sending each again, on a connection of its own.")
+	run.build.share(false)
+	first := run.report
+	_, second, err := verdict.Plan(run.all, run.options.rules)
+	if err != nil {
+		return err
+	}
+	run.report = second
+	err = run.sendAll(ctx, baseline)
+	if err == nil && second.Failed == 0 && first.Failed > 0 { // another attempt must not hide a failure
+		run.report = first
+	}
+	return err
 }
 
 // sendAll replays the planned requests in order. It stops at the first error.
@@ -169,7 +192,7 @@ func (run *replayRun) check(ctx context.Context, r *inspector.Request, baseline 
 }
 
 // writeText writes the response to a single request, and then the report.
-func (run *replayRun) writeText(w io.Writer, passed bool) error {
+func (run *replayRun) writeText(w io.Writer) error {
 	o := run.options
 	if run.isSingle() {
 		// Without a check, the response says it all.
@@ -187,7 +210,7 @@ func (run *replayRun) writeText(w io.Writer, passed bool) error {
 	if o.mayGainFromReads(run.all, run.report) {
 		out.line("", "%s", declareReadsHint)
 	}
-	if passed && o.judges() {
+	if run.report.Verdict == verdict.Good {
 		out.writePass(run.report, o.rules.Diff)
 	}
 	_, err := io.WriteString(w, out.String())
@@ -230,14 +253,16 @@ func (o *replayOptions) findFailure(report *verdict.Report) error {
 		sent := stringsx.Count(report.Sent, "request")
 		return render.PartialFailuref("%d of %s failed the check%s", report.Failed, sent, describeLimits(report)).
 			WithHint("%s", suggestNext(report))
-	case report.Gaps() == nil:
+	case report.Verdict == verdict.Good, !o.judges():
 		return nil
 	}
 	incomplete := render.PartialFailuref("the check is incomplete%s", describeLimits(report))
 	switch {
 	case slices.ContainsFunc(report.Results, func(r verdict.Result) bool { return r.Stale }):
 		return incomplete.WithHint("catch new requests; or, if the login has expired, " + loginHint)
-	case slices.ContainsFunc(report.Results, func(r verdict.Result) bool { return r.NotChecked != "" }):
+	case slices.ContainsFunc(report.Results, func(r verdict.Result) bool { return r.Varies }):
+		return incomplete.WithHint("if the field has always varied, add --ignore with it, or catch the same request several times")
+	case slices.ContainsFunc(report.Results, func(r verdict.Result) bool { return r.NotChecked != "" }) && o.rules.Diff:
 		return incomplete.WithHint("check only the status with --expect 2xx")
 	}
 	return incomplete.WithHint(sendAloneHint)
@@ -250,6 +275,9 @@ func describeLimits(report *verdict.Report) (text string) {
 	}
 	if report.Loose > 0 {
 		text += fmt.Sprintf("; %d compared only loosely", report.Loose)
+	}
+	if report.Excused > 0 {
+		text += fmt.Sprintf("; %d with excused differences", report.Excused)
 	}
 	if unchecked := countUnchecked(report); unchecked > 0 {
 		text += fmt.Sprintf("; %d not checked", unchecked)
@@ -286,199 +314,6 @@ func abbreviate(lines []string, limit int, id string) []string {
 }
 
 func (o *replayOptions) judges() bool { return o.rules.Diff || o.rules.Expect != nil }
-
-// A routeSummary holds the results of a route.
-type routeSummary struct {
-	name           string
-	failed, passed int
-	statuses       map[string]int
-	loose, masked  map[string]bool
-	sporadic       map[string]bool
-	// examples has a difference for each place, and places the number of requests that differ there.
-	examples []example
-	places   map[string]int
-	// notes has those of the first request with any, and noted counts all such requests.
-	notes []string
-	noted int
-}
-
-type example struct {
-	verdict.Difference
-	baseline string
-}
-
-// add counts the result of one request.
-func (r *routeSummary) add(result verdict.Result) {
-	r.statuses[result.Now]++
-	if result.Differences == nil {
-		r.passed++
-	} else {
-		r.failed++
-	}
-	if r.noted == 0 {
-		r.notes = result.Notes
-	}
-	r.noted += min(1, len(result.Notes))
-	for _, field := range result.Loose {
-		r.loose[field] = true
-	}
-	for _, field := range result.Sporadic {
-		r.sporadic[field] = true
-	}
-	for _, field := range result.Masked {
-		r.masked[field] = true
-	}
-	places := map[string]bool{}
-	for _, d := range result.Differences {
-		// Several parts of one text can have the same place.
-		if r.places[d.Place()] == 0 {
-			r.examples = append(r.examples, example{Difference: d, baseline: result.Baseline})
-		}
-		places[d.Place()] = true
-	}
-	for place := range places {
-		r.places[place]++
-	}
-}
-
-// groupByRoute puts the routes with the most failures first, and then those with notes. It leaves
-// out the requests that were not checked.
-func groupByRoute(results []verdict.Result) []*routeSummary {
-	routes := map[string]*routeSummary{}
-	for _, result := range results {
-		if result.NotChecked != "" {
-			continue
-		}
-		r := routes[result.Route]
-		if r == nil {
-			r = &routeSummary{
-				name: result.Route, statuses: map[string]int{}, places: map[string]int{},
-				loose: map[string]bool{}, masked: map[string]bool{}, sporadic: map[string]bool{},
-			}
-			routes[r.name] = r
-		}
-		r.add(result)
-	}
-	return slices.SortedFunc(maps.Values(routes), func(a, b *routeSummary) int {
-		return cmp.Or(b.failed-a.failed, b.noted-a.noted, strings.Compare(a.name, b.name))
-	})
-}
-
-// A reportWriter formats a report.
-type reportWriter struct {
-	strings.Builder
-	colored bool
-}
-
-func (w *reportWriter) line(color, format string, args ...any) {
-	text := render.Clean(fmt.Sprintf(format, args...))
-	if w.colored && color != "" {
-		text = "\x1b[" + color + "m" + text + "\x1b[m"
-	}
-	w.WriteString(text + "\n")
-}
-
-func (w *reportWriter) writeReport(report *verdict.Report, judges bool) {
-	routes := groupByRoute(report.Results)
-	for _, r := range routes[:min(len(routes), maxRoutes)] {
-		w.writeRoute(r, judges)
-	}
-	if more := len(routes) - maxRoutes; more > 0 {
-		w.line("", "and %s; -o json lists all", stringsx.Count(more, "more route"))
-	}
-	for _, reason := range slices.Sorted(maps.Keys(report.NotChecked)) {
-		requests := stringsx.Count(report.NotChecked[reason], "request")
-		if reason == verdict.PossibleWrites {
-			reason += ": " + joinFirst(report.SkippedWrites)
-		}
-		w.line(yellow, "Not checked: %s (%s)", requests, reason)
-	}
-	gaps := report.Gaps()
-	for _, gap := range gaps[:min(len(gaps), maxRoutes)] {
-		w.line(red, "Incomplete: %s", gap)
-	}
-}
-
-// writeRoute writes a route's verdict, its differences and its notes.
-func (w *reportWriter) writeRoute(r *routeSummary, judges bool) {
-	statuses := strings.Join(slices.Sorted(maps.Keys(r.statuses)), ", ")
-	passed := fmt.Sprintf("%s: %s, status %s", r.name, stringsx.Count(r.passed, "request"), statuses)
-	switch {
-	case r.failed > 0:
-		w.line(red, "FAIL  %s: %d of %s", r.name, r.failed, stringsx.Count(r.failed+r.passed, "request"))
-	case !judges:
-		w.line("", "sent  %s", passed)
-	default:
-		limits := listFields("; compared loosely: ", r.loose) + listFields("; masked values not compared in: ", r.masked)
-		w.line(green, "ok    %s%s", passed, limits)
-	}
-	for _, e := range r.examples[:min(len(r.examples), maxFields)] {
-		w.writeExample(e, stringsx.Count(r.places[e.Place()], "request"))
-	}
-	if more := len(r.examples) - maxFields; more > 0 {
-		w.line("", "      and %s; -o json lists all", stringsx.Count(more, "more difference"))
-	}
-	if r.failed == 0 && len(r.sporadic) > 0 {
-		w.line(yellow, "note  %s: %s", r.name, listFields("your build differed only now and then, in ", r.sporadic))
-	}
-	for _, note := range r.notes {
-		w.line(yellow, "note  %s: %s (%s)", r.name, note, stringsx.Count(r.noted, "request"))
-	}
-}
-
-// listFields returns the label and the fields, or "" if there are none.
-func listFields(label string, fields map[string]bool) string {
-	if len(fields) == 0 {
-		return ""
-	}
-	return label + joinFirst(slices.Sorted(maps.Keys(fields)))
-}
-
-func joinFirst(names []string) string {
-	if len(names) > maxFields {
-		return strings.Join(names[:maxFields], ", ") + ", …"
-	}
-	return strings.Join(names, ", ")
-}
-
-func (w *reportWriter) writeExample(e example, requests string) {
-	switch isInline := e.Line == 0 && len(e.Was+e.Now) <= maxInline; {
-	case e.Missing > 0:
-		w.line("", "      %s: your build lacks %s that %s has, such as %s (%s)",
-			e.Field, stringsx.Count(e.Missing, "item"), e.baseline, e.Was, requests)
-	case e.Extra > 0:
-		w.line("", "      %s: your build has %s that %s lacks, such as %s (%s)",
-			e.Field, stringsx.Count(e.Extra, "item"), e.baseline, e.Now, requests)
-	case e.Expected != "":
-		w.line("", "      %s: expected %s, now %s (%s)", e.Field, e.Expected, e.Now, requests)
-	case isInline && e.baseline == verdict.EarlierBuild:
-		w.line("", "      %s was %s before your change, and is %s now (%s)", e.Field, e.Was, e.Now, requests)
-	case isInline:
-		w.line("", "      %s is %s in %s and %s in your build (%s)", e.Field, e.Was, e.baseline, e.Now, requests)
-	default:
-		if e.Line > 0 {
-			e.Field = fmt.Sprint("line ", e.Line)
-		}
-		w.line("", "      %s (%s)", e.Field, requests)
-		w.line("", "        %s: %s", e.baseline, e.Was)
-		w.line("", "        %*s: %s", len(e.baseline), "your build", e.Now)
-	}
-}
-
-// writePass writes the last line of a run that has passed.
-func (w *reportWriter) writePass(report *verdict.Report, diff bool) {
-	if diff {
-		w.line(green, "Passed: no difference in %s%s.", stringsx.Count(report.Compared, "request"), describeLimits(report))
-		return
-	}
-	checked := 0
-	for _, r := range report.Results {
-		if r.NotChecked == "" {
-			checked++
-		}
-	}
-	w.line(green, "Passed: %s with the expected status%s.", stringsx.Count(checked, "request"), describeLimits(report))
-}
 
 // suggestNext returns the hint for a report with failures.
 func suggestNext(report *verdict.Report) string {

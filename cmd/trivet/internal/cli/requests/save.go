@@ -18,6 +18,9 @@ import (
 type saver struct {
 	path string
 	file *inspector.HARFile
+	// first is the position of the first request that can be replayed, from 1, and lacksSome is set if any cannot.
+	first     int
+	lacksSome bool
 	// reads counts the requests that a replay of the whole file sends.
 	reads int
 	// hasGRPC is set if any request is a gRPC call. Only the replay can find out which of those are reads.
@@ -59,6 +62,11 @@ func (s *saver) add(d inspector.Detail) error {
 
 // note takes account of the last request of the file.
 func (s *saver) note(d inspector.Detail) {
+	if d.Unreplayable != "" {
+		s.lacksSome = true
+		return
+	}
+	s.first = cmp.Or(s.first, s.file.Count)
 	h := d.Request.Header
 	fromBrowser := strings.Contains(h.Get("accept"), "text/html") || strings.Contains(h.Get("content-type"), "form")
 	s.mayRedirect = s.mayRedirect || d.Status/100 == 3 || fromBrowser
@@ -83,12 +91,18 @@ func (s *saver) finish(a *cli.App, c client.Catch) error {
 	}
 	a.Printer().Notef("Saved %s to %s. It is your callers' data: only the credentials that trivet recognized are masked.",
 		stringsx.Count(s.file.Count, "request"), path)
-	a.Printer().Notef("%s", s.suggestCheck(c))
+	if advice := s.suggestCheck(c); advice != "" {
+		a.Printer().Notef("%s", advice)
+	}
 	return nil
 }
 
-// suggestCheck returns the next step. It never repeats a write that has succeeded without saying so, nor several.
+// suggestCheck returns the next step, or "" if no request can be replayed. It never repeats a write that has
+// succeeded without saying so, nor several.
 func (s *saver) suggestCheck(c client.Catch) string {
+	if s.first == 0 {
+		return ""
+	}
 	name, flags, caution := s.path, " --diff", ""
 	// In a mixed file, some failures are the right answers, such as a 404.
 	onlyFailures := !s.succeeded || s.failedWrite > 0
@@ -104,8 +118,10 @@ func (s *saver) suggestCheck(c client.Catch) string {
 	if s.failedWrite == 0 && onlyWrites {
 		caution = " (this repeats a possible write, with its caller's credentials)"
 	}
-	if s.file.Count > 1 && (s.failedWrite > 0 || onlyWrites) {
-		name += fmt.Sprint("#", max(s.failedWrite, 1))
+	// A check of the whole file could not pass without a failure that cannot be sent.
+	namesOne := s.failedWrite > 0 || onlyWrites || (s.lacksSome && onlyFailures)
+	if s.file.Count > 1 && namesOne {
+		name += fmt.Sprint("#", cmp.Or(s.failedWrite, s.first))
 	}
 	return fmt.Sprintf("To check your build%s: trivet replay %s%s", caution, errs.ShellQuote(name), flags)
 }

@@ -86,7 +86,7 @@ func startConsole(t *testing.T, role pki.Role, onKubernetes bool, loginErr error
 	server, err := console.Listen(console.Config{
 		Identity: pki.ID{Role: role}, Pool: pool, Kubernetes: cluster, ClusterArgs: []string{"--context", "my staging"},
 		Login:    func(context.Context, []client.Role) (*client.Pool, error) { return pool, loginErr },
-		Sections: []console.Section{apppages.New(""), requestpages.New(nil, nil), clusterpages.New(""), modulepages.New()},
+		Sections: []console.Section{apppages.New(""), requestpages.New(nil, nil, nil), clusterpages.New(""), modulepages.New()},
 	})
 	if err := cmp.Or(writeErr, loadErr, dialErr, err); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/cmd/trivet/internal/cli/ui/console/apppages"
 	"trivet/cmd/trivet/internal/cli/ui/console/clusterpages"
@@ -25,9 +26,10 @@ import (
 
 // newSections returns the console's sections in the order of the navigation.
 func newSections(a *cli.App) []console.Section {
+	readMask := func() ([]string, error) { return new(intercept.ProjectOptions).ReadMask(a) }
 	return []console.Section{
 		apppages.New(a.Flags.Namespace),
-		requestpages.New(a.StateDir, func() (catch.Config, error) { return configureCatch(a) }),
+		requestpages.New(a.StateDir, func() (catch.Config, error) { return configureCatch(a) }, readMask),
 		clusterpages.New(a.Flags.Namespace),
 		modulepages.New(),
 	}

@@ -28,7 +28,9 @@ const (
 type catcher struct {
 	// configure describes the cluster and the user, apart from the pool.
 	configure func() (catch.Config, error)
-	wg        sync.WaitGroup
+	// readMask returns the names of further credentials.
+	readMask func() ([]string, error)
+	wg       sync.WaitGroup
 
 	mu      sync.Mutex
 	current *catchState // nil if there is none to show
@@ -74,6 +76,7 @@ func parseCatch(r *console.Request) (spec catch.Spec, err error) {
 	}
 	if route := form.Get("route"); strings.HasPrefix(route, "/") {
 		spec.Filter.Paths = []string{placeholder.ReplaceAllString(route, "*")}
+		spec.Masking.Routes = []string{route}
 	}
 	if method := form.Get("verb"); method != "" {
 		spec.Filter.Methods = []string{method}
@@ -93,6 +96,10 @@ func parseCatch(r *console.Request) (spec catch.Spec, err error) {
 // start returns once the pods watch for requests.
 func (c *catcher) start(r *console.Request) (console.Result, error) {
 	spec, err := parseCatch(r)
+	if err != nil {
+		return console.Result{}, err
+	}
+	spec.Masking.Fields, err = c.readMask()
 	if err != nil {
 		return console.Result{}, err
 	}

@@ -35,11 +35,13 @@ func highlightJSON(text string) (tokens []token) {
 }
 
 // A status is the outcome of an exchange in a short and a long form.
+// Without a Tone, it is not known to be good or bad.
 type status struct{ Tone, Short, Long string }
 
-func describeStatus(s inspector.Detail) status {
+// describeStatus returns the outcome of s. If s is a replay, h tells what its original has got.
+func describeStatus(h *inspector.History, s inspector.Detail) status {
 	code := strconv.Itoa(s.Status)
-	v := status{"ok", verdict.FormatStatus(s), code + " " + http.StatusText(s.Status)}
+	v := status{"", verdict.FormatStatus(s), code + " " + http.StatusText(s.Status)}
 	if s.GRPCStatus != "" {
 		v.Long = "gRPC " + s.GRPCStatus
 	} else if v.Short != code && s.Status != 0 {
@@ -62,10 +64,25 @@ func describeStatus(s inspector.Detail) status {
 		v.Tone = "warn"
 	case verdict.HasFailed(s):
 		v.Tone = "bad"
+	case hasLostLogin(h, s):
+		return status{"warn", code + " login", v.Long + ", but it asks for a login, so the request was not checked"}
 	case s.Status/100 != 2:
 		v.Tone = "info"
+	case verdict.ExplainUnknownStatus(s) != "":
+		return status{"", code + " ?", v.Long + ", but " + verdict.ExplainUnknownStatus(s)}
+	default:
+		v.Tone = "ok"
 	}
 	return v
+}
+
+// hasLostLogin reports whether d is a replay that asks for a login, which its original is not known to have done.
+func hasLostLogin(h *inspector.History, d inspector.Detail) bool {
+	if d.ReplayOf == "" || !verdict.HasLostLogin(inspector.Detail{}, d) {
+		return false
+	}
+	original, _ := h.Get(d.ReplayOf, false) // it may be in a file, or evicted
+	return verdict.HasLostLogin(original, d)
 }
 
 // A phase is a segment of the timing bar. X and Width are percentages.

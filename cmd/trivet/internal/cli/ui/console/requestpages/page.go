@@ -29,6 +29,7 @@ type page struct {
 
 type selection struct {
 	inspector.Detail
+	Outcome status
 	// Receiver says where a replay goes, and NoReceiver why that is not known.
 	Receiver   string
 	NoReceiver error
@@ -72,11 +73,11 @@ func (s *section) describeRows(h *inspector.History, rows []inspector.Summary) m
 	all, finished := make(map[string]status), make(map[string]status)
 	for _, row := range rows {
 		if row.Pending || row.Aborted {
-			all[row.ID] = describeStatus(inspector.Detail{Summary: row})
+			all[row.ID] = describeStatus(h, inspector.Detail{Summary: row})
 		} else if known, ok := s.finished[row.ID]; ok {
 			all[row.ID], finished[row.ID] = known, known
 		} else if d, err := h.Get(row.ID, false); err == nil { // or else it has just been evicted
-			all[row.ID] = describeStatus(d)
+			all[row.ID] = describeStatus(h, d)
 			finished[row.ID] = all[row.ID]
 		}
 	}
@@ -91,6 +92,7 @@ func loadSelection(r *console.Request, h *inspector.History, id string) *selecti
 	s := &selection{Revealed: isRevealed(r, id)}
 	s.Detail, s.Err = h.Get(id, s.Revealed)
 	if s.Err == nil {
+		s.Outcome = describeStatus(h, s.Detail)
 		s.Receiver, s.NoReceiver = nameReceiver(h, s.Detail)
 	}
 	s.ID = id // also after an error

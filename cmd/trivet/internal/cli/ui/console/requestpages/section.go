@@ -38,10 +38,10 @@ type section struct {
 	finished map[string]status // of the rows that were listed last, by ID
 }
 
-// New returns the section. stateDir returns the CLI's state directory, and configure the
-// settings of a catch, without its pool.
-func New(stateDir func() (string, error), configure func() (catch.Config, error)) console.Section {
-	c := &catcher{configure: configure}
+// New returns the section. stateDir returns the CLI's state directory, configure the
+// settings of a catch, without its pool, and readMask the names of further credentials.
+func New(stateDir func() (string, error), configure func() (catch.Config, error), readMask func() ([]string, error)) console.Section {
+	c := &catcher{configure: configure, readMask: readMask}
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &section{catcher: c, ctx: ctx}
 	s.replays.SetLimit(maxReplays)
@@ -49,7 +49,6 @@ func New(stateDir func() (string, error), configure func() (catch.Config, error)
 		Files: files,
 		Funcs: template.FuncMap{
 			"highlight":   highlightJSON,
-			"status":      describeStatus,
 			"phases":      layOutPhases,
 			"suggestPort": suggestPort,
 		},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	mathrand "math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -11,14 +12,14 @@ import (
 	"trivet/local/requests/inspector"
 )
 
-// A view returns the body of a build's nth answer, which it gives at a time.
-type view func(at time.Time, n int) string
+// A pageFunc returns the body of a build's nth answer, which it gives at a time.
+type pageFunc func(at time.Time, n int) string
 
 // checkEdit catches old with a number of repeats, and compares edited with it after a delay.
-func checkEdit(t *testing.T, old, edited view, repeats int, delay time.Duration, baseline *Build) *Result {
+func checkEdit(t *testing.T, old, edited pageFunc, repeats int, delay time.Duration, baseline *Build) *Result {
 	t.Helper()
 	caught := time.Date(2026, time.December, 31, 11, 58, 7, 123456789, time.UTC)
-	answer := func(p view, after time.Duration, n int) *inspector.Request {
+	answer := func(p pageFunc, after time.Duration, n int) *inspector.Request {
 		at := caught.Add(after + time.Duration(n)*time.Millisecond)
 		r := exchange(t, "GET http://shop/items", 200, p(at, n))
 		r.Start = at
@@ -53,18 +54,21 @@ func TestEditInPlace(t *testing.T) {
 	layouts := []string{time.RFC3339Nano, time.DateTime, time.RFC1123, time.ANSIC, time.DateOnly, "Jan. 2, 2006, 3:04 pm", "1/2/2006, 3:04:05 PM", "15:04"}
 	for _, template := range templates {
 		for _, layout := range layouts {
-			in := func(currency string) view {
+			in := func(currency string, repeats int) pageFunc {
 				return func(at time.Time, n int) string {
+					if repeats == 0 { // one answer cannot show a counter
+						n = 7
+					}
 					return fmt.Sprintf(template, rand.Text(), n, at.Add(time.Hour).Unix(), at.Format(layout), currency)
 				}
 			}
 			for _, delay := range []time.Duration{5 * time.Second, 70 * time.Minute, 21 * time.Hour} {
 				for _, repeats := range []int{0, 3} {
 					name := fmt.Sprintf("%.12s with %q, %d repeats, after %v", template, layout, repeats, delay)
-					if r := checkEdit(t, in("EUR"), in("EUR"), repeats, delay, nil); r.Differences != nil || r.NotChecked != "" || r.Loose == nil {
-						t.Errorf("%s: the unchanged build has not passed loosely: %+v", name, r.Differences)
+					if r := checkEdit(t, in("EUR", repeats), in("EUR", repeats), repeats, delay, nil); r.Verdict != Good || len(r.Loose)+len(r.Excused) == 0 {
+						t.Errorf("%s: the unchanged build has not passed with a reservation: %+v", name, r)
 					}
-					got := checkEdit(t, in("EUR"), in("USD"), repeats, delay, nil).Differences
+					got := checkEdit(t, in("EUR", repeats), in("USD", repeats), repeats, delay, nil).Differences
 					if len(got) != 1 || !strings.Contains(got[0].Was, "EUR") || !strings.Contains(got[0].Now, "USD") {
 						t.Errorf("%s: the differences are %+v, want the currency", name, got)
 					}
@@ -75,12 +79,12 @@ func TestEditInPlace(t *testing.T) {
 }
 
 func TestTimeExcusesNoMistake(t *testing.T) {
-	fixed := func(body string) view { return func(time.Time, int) string { return body } }
-	clock := func(layout string, offset time.Duration) view {
+	fixed := func(body string) pageFunc { return func(time.Time, int) string { return body } }
+	clock := func(layout string, offset time.Duration) pageFunc {
 		return func(at time.Time, _ int) string { return fmt.Sprintf(`{"at":%q}`, at.Add(offset).Format(layout)) }
 	}
 	random := func(time.Time, int) string { return fmt.Sprintf(`{"id":%q}`, rand.Text()) }
-	for name, builds := range map[string][2]view{
+	for name, builds := range map[string][2]pageFunc{
 		"zone":                      {clock(time.RFC3339, 0), clock(time.RFC3339, time.Hour)},
 		"zone behind":               {clock(time.RFC3339, 0), clock(time.RFC3339, -time.Hour)},
 		"zone without seconds":      {clock("15:04", 0), clock("15:04", time.Hour)},
@@ -109,7 +113,41 @@ func TestEditDuringCatchIsNoNoise(t *testing.T) {
 		defer func() { currency = "USD" }()
 		return fmt.Sprintf(`{"currency":%q}`, currency)
 	}
-	if r := checkEdit(t, page, page, 3, time.Minute, nil); !strings.HasPrefix(r.NotChecked, ".currency changed") {
-		t.Errorf("got %+v, want a request that was not checked", r)
+	if r := checkEdit(t, page, page, 3, time.Minute, nil); r.Verdict != Bad {
+		t.Errorf("got %+v, want a difference", r)
+	}
+}
+
+func TestWhatLooksRandom(t *testing.T) {
+	random := mathrand.New(mathrand.NewPCG(1, 2))
+	const digits, lower, upper = "0123456789", "abcdefghijklmnopqrstuvwxyz", "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	for _, alphabet := range []string{digits + "abcdef", digits + lower, upper + "234567", digits + lower + upper + "-_", digits + lower + upper + "+/"} {
+		generate := func() (token string) {
+			for range 20 {
+				token += string(alphabet[random.IntN(len(alphabet))])
+			}
+			return token
+		}
+		missed := 0
+		for range 1000 {
+			if !areRandom(generate(), generate()) {
+				missed++
+			}
+		}
+		if missed > 1 {
+			t.Errorf("%d of 1000 pairs of tokens from %s do not look random", missed, alphabet)
+		}
+	}
+	for _, words := range [][2]string{
+		{"conference-room-12", "conference-room-13"},
+		{"paymentPending", "paymentSettled"},
+		{"INSUFFICIENT_FUNDS", "CARD_EXPIRED"},
+		{"2027-01-10T06:00:00Z", "2027-01-10T07:00:00Z"},
+		{"12345678", "87654321"},
+		{"/f/a1b2c3d4e5/small", "/f/a1b2c3d4e5/large"},
+	} {
+		if areRandom(words[0], words[1]) {
+			t.Errorf("%q look random", words)
+		}
 	}
 }
