@@ -101,7 +101,8 @@ func judge(cluster knownCluster, highest epoch, s sighting) (knownCluster, epoch
 }
 
 // succeeds reports whether s shows a cluster that has taken the place of old. Either old can have no quorum
-// any more, because the new servers have its addresses, or its backup was restored behind one of its addresses.
+// any more, because the new servers have its addresses, or they answer at one of its addresses with a later epoch.
+// Only an operator causes that, by a restore or by a new installation in Kubernetes. An accidental cluster starts at zero.
 func (s sighting) succeeds(old knownCluster, highest epoch) bool {
 	taken := 0
 	for _, address := range old.Members {
@@ -109,8 +110,8 @@ func (s sighting) succeeds(old knownCluster, highest epoch) bool {
 			taken++
 		}
 	}
-	isRestored := highest.precedes(s.epoch) && old.wasAt(s.dialed)
-	return taken > len(old.Members)/2 || isRestored
+	isLater := highest.number < s.epoch.number && old.wasAt(s.dialed)
+	return taken > len(old.Members)/2 || isLater
 }
 
 // observe records s unless it is refused, and returns the highest epoch. After an error, s is still known in memory.

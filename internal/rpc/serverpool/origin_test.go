@@ -52,6 +52,10 @@ func TestClientKeepsToOneCluster(t *testing.T) {
 			{see("lb", "lb", "N x,y,z M 0"), separateCluster},
 			{see("lb", "lb", "N x,y,z L 99"), notRefused},
 		},
+		"a smaller installation in Kubernetes": {
+			{see("a,b,c", "a", "O a,b,c L 1000"), notRefused},
+			{see("a", "a", "N a M 2000"), notRefused},
+		},
 		"new servers in the configuration": {
 			home,
 			{see("x,y,z", "x", "N x,y,z M 0"), notRefused},
