@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -25,6 +26,8 @@ var mixedRequests = flag.Int("mixed-requests", 100_000, "the number of requests 
 
 // customer stands for the test's own process.
 const customer = "(customer)"
+
+var routeLabel = regexp.MustCompile(`\{~\w+\}`)
 
 // A tracedRequest holds the columns of the table "requests" that the shop's logs determine.
 type tracedRequest struct {
@@ -164,6 +167,7 @@ func readRows(t *testing.T, u *user, ns namespace, start time.Time) ledger {
 			Outcome string
 		}
 		must(t, json.Unmarshal([]byte(line), &row))
+		row.Route = routeLabel.ReplaceAllString(row.Route, "{id}") // the first few IDs might be routes
 		weight, err := row.Weight.Int64()
 		must(t, err)
 		switch {

@@ -94,8 +94,8 @@ var allowed = map[string][]string{
 
 // pureLibraries are the internal packages that fsm and rowset may import.
 var pureLibraries = []string{
-	"trivet/internal/feature", "trivet/internal/http/httpfilter", "trivet/internal/module/modscope", "trivet/internal/notify",
-	"trivet/internal/stringsx",
+	"trivet/internal/feature", "trivet/internal/http/httpfilter", "trivet/internal/http/httppath", "trivet/internal/module/modscope",
+	"trivet/internal/notify", "trivet/internal/recent", "trivet/internal/stringsx",
 }
 
 func TestDependencyDirection(t *testing.T) {

@@ -9,7 +9,8 @@
 //
 // A path is compared with the decoded request path, without the query. It may start with
 // ":path-equal:", ":path-prefix:" or ":path-regex:". Otherwise it must equal the
-// request path, with * standing for any text.
+// request path, with * standing for any text. An expression can ask for the labels of a route; see
+// [httppath.Regexp].
 //
 // A browser gets a routing key as a cookie, by opening one of the [Links].
 //

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/http/httppath"
 )
 
 // A Filter is a valid, compiled filter. It is immutable.
@@ -47,7 +48,17 @@ func (f *Filter) Clue() string {
 // Match reports whether req satisfies f. It uses only the method, target and fields,
 // so req may describe a request of any HTTP version.
 func (f *Filter) Match(req *http1.Request) bool {
-	return f == nil || (f.matchMethod(req) && f.findMismatch(req) == nil && f.matchPath(req))
+	return f == nil || (f.matchMethod(req) && f.findMismatch(req) == nil && f.matchPath(req.Path()))
+}
+
+// MatchRoute is like Match, but also accepts the path as its route sees it: without parameters such as
+// ;jsessionid=, and with an escaped slash as a part of its segment.
+func (f *Filter) MatchRoute(req *http1.Request) bool {
+	if f.Match(req) {
+		return true
+	}
+	return bytes.ContainsAny(req.Target, ";%") && f.matchMethod(req) && f.findMismatch(req) == nil &&
+		f.matchPath(httppath.AppendPath(nil, req.Target))
 }
 
 // Explain describes the first condition that req fails. It returns "" if req matches.
@@ -91,9 +102,9 @@ func (f *Filter) matchMethod(req *http1.Request) bool {
 	return len(f.methods) == 0 || slices.Contains(f.methods, string(req.Method))
 }
 
-func (f *Filter) matchPath(req *http1.Request) bool {
+func (f *Filter) matchPath(path []byte) bool {
 	for i := range f.paths {
-		if f.paths[i].match(req.Path()) {
+		if f.paths[i].match(path) {
 			return true
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"trivet/internal/http/httppath"
 )
 
 // metacharacters are the bytes that regexp.QuoteMeta escapes.
@@ -103,7 +105,7 @@ func (p *pattern) match(b []byte) bool {
 		return p.matchPrefix(b)
 	}
 	// The prefix is much faster than the expression, and rules out most values.
-	return len(b) > 0 && p.matchPrefix(b) && p.re.Match(b)
+	return len(b) > 0 && p.matchPrefix(b) && httppath.Match(p.re, b)
 }
 
 // isHidden reports whether p comes from [HideValues].

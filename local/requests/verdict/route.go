@@ -24,7 +24,7 @@ func formatRoute(d inspector.Detail) string {
 // such a request may be repeated, or reach the pod. A name such as "GetCart" declares nothing.
 func (rules Rules) IsRead(d inspector.Detail) bool {
 	isDeclared := func(route string) bool {
-		return slices.ContainsFunc(rules.Reads, func(r ReadRoute) bool { return r.pattern.MatchString(route) })
+		return slices.ContainsFunc(rules.Reads, func(r ReadRoute) bool { return httppath.Match(r.pattern, []byte(route)) })
 	}
 	isSafeMethod := slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, d.Method)
 	if operations := parseGraphQL(d); operations != nil {
@@ -34,7 +34,7 @@ func (rules Rules) IsRead(d inspector.Detail) bool {
 			return o.kind != queryOperation && !isPersistedRead
 		})
 	}
-	path, _, _ := strings.Cut(d.FullTarget, "?")
+	path := string(httppath.AppendPath(nil, []byte(d.FullTarget)))
 	return isSafeMethod || rules.Schema.hasNoSideEffects(d) || isDeclared(formatRoute(d)) || isDeclared(d.Method+" "+path)
 }
 
@@ -46,14 +46,10 @@ func MayBeRead(d inspector.Detail) bool {
 // A ReadRoute is a route that the user has declared to be a read.
 type ReadRoute struct{ pattern *regexp.Regexp }
 
-var (
-	routeSyntax = lazyregexp.New(`^([A-Z]+ /\S*|` + persistedOperation + ` \S+)$`)
-	// pathParameter matches a parameter such as {id}, after regexp.QuoteMeta.
-	pathParameter = lazyregexp.New(`\\\{\w*\\\}`)
-)
+var routeSyntax = lazyregexp.New(`^([A-Z]+ /\S*|` + persistedOperation + ` \S+)$`)
 
 // ParseReadRoute parses "METHOD /PATH", "/PATH" for a POST, or "operation NAME" for a persisted GraphQL query.
-// A parameter such as {id} stands for one segment of the path, and * for any text.
+// The path is as for [httppath.Regexp].
 func ParseReadRoute(route string) (ReadRoute, error) {
 	if strings.HasPrefix(route, "/") {
 		route = http.MethodPost + " " + route
@@ -61,7 +57,6 @@ func ParseReadRoute(route string) (ReadRoute, error) {
 	if !routeSyntax.MatchString(route) {
 		return ReadRoute{}, fmt.Errorf("%q is not a route such as 'POST /search' or /shop.Stock/Get", route)
 	}
-	pattern := strings.ReplaceAll(regexp.QuoteMeta(route), `\*`, ".*")
-	compiled, err := regexp.Compile("^" + pathParameter.ReplaceAllString(pattern, "[^/]+") + "$")
+	compiled, err := regexp.Compile(httppath.Regexp(route))
 	return ReadRoute{pattern: compiled}, err
 }

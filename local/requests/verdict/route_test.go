@@ -21,6 +21,9 @@ func TestRoutesAndReads(t *testing.T) {
 		{request: "GET /items/7", route: "GET /items/{id}", isRead: true},
 		{request: "POST /getItems", route: "POST /getItems"},
 		{request: "POST /a/b/search?q=1", declared: "POST /a/{name}/search", route: "POST /a/b/search", isRead: true},
+		{request: "POST /%D0%BF%D0%BE%D0%B8%D1%81%D0%BA", declared: "/поиск", route: "POST /поиск", isRead: true},
+		{request: "POST /xkcdqz/7", declared: "/{~729b}/{id}", route: "POST /{~729b}/{id}", isRead: true},
+		{request: "POST /xkcdqz/7", declared: "/{~ffff}/{id}", route: "POST /{~729b}/{id}"},
 		{request: "POST /search/save", declared: "/search", route: "POST /search/save"},
 		{request: "DELETE /search", declared: "/search", route: "DELETE /search"},
 

@@ -159,7 +159,7 @@ type Request struct {
 	TLS      bool
 	// Operation is a method, a command, the first word of a statement, a DNS type or "connect".
 	Operation string
-	// Route is a path with IDs collapsed, a DNS name, or "without BLOCK" for such a read of a stream of Redis.
+	// Route is as in package httppath, a DNS name, or "without BLOCK" for such a read of a stream of Redis.
 	Route string
 	// Statement is SQL without literals and comments.
 	Statement string

@@ -131,7 +131,7 @@ func (c *fastCGICodec) readParams(x *exchange, b []byte) {
 		b = b[nameSize+len(value):]
 		switch truncated := len(value) < valueSize; {
 		case string(name) == "REQUEST_URI":
-			x.Route = t.route(value, truncated)
+			x.Route, _ = c.conn.route(value, truncated)
 		case truncated:
 		case string(name) == "REQUEST_METHOD":
 			x.Operation = t.method(value)

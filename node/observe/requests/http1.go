@@ -8,9 +8,6 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
-	"trivet/internal/http/httppath"
-	"trivet/internal/lazyregexp"
-	"trivet/node/observe/requests/routeword"
 )
 
 // maxMethod is more than the length of any registered method.
@@ -54,11 +51,12 @@ type httpCodec struct {
 	// start and lineBytes describe a request whose first line is incomplete.
 	start     time.Duration
 	lineBytes uint64
-	// target is that of the latest request, if it is short, and route is its route. A client
-	// often repeats itself.
+	// target is that of the latest request, if it is short, and route is its route in a generation
+	// of the router. A client often repeats itself.
 	target     [64]byte
 	targetSize int
 	route      string
+	generation int
 }
 
 func newHTTP1(c *conn) decoder {
@@ -164,13 +162,15 @@ func (h *httpCodec) open(method, target []byte, truncated bool) {
 }
 
 func (h *httpCodec) findRoute(target []byte, truncated bool) string {
-	if truncated || len(target) > len(h.target) {
-		return h.conn.tracker.route(target, truncated)
+	generation := h.conn.tracker.router.generation
+	if !truncated && h.generation == generation && bytes.Equal(target, h.target[:h.targetSize]) {
+		return h.route
 	}
-	if !bytes.Equal(target, h.target[:h.targetSize]) {
-		h.targetSize, h.route = copy(h.target[:], target), h.conn.tracker.route(target, false)
+	route, isFinal := h.conn.route(target, truncated)
+	if isFinal && !truncated && len(target) <= len(h.target) {
+		h.targetSize, h.route, h.generation = copy(h.target[:], target), route, generation
 	}
-	return h.route
+	return route
 }
 
 func (h *httpCodec) response(in *input) {
@@ -216,18 +216,6 @@ func (t *Tracker) method(b []byte) string {
 		return "OTHER"
 	}
 	return t.intern(b)
-}
-
-// rpcPath matches /package.Service/Method, whose names come from a program. Connect and Twirp use it too.
-// The package has no capitals, which tells it from a signed token such as a JWT.
-var rpcPath = lazyregexp.New(`^(/twirp)?/([a-z][a-z0-9_]*\.)+[A-Z]\w*/[A-Z]\w*$`)
-
-func (t *Tracker) route(target []byte, truncated bool) string {
-	if !truncated && len(target) <= maxRPCPath && bytes.IndexByte(target, '.') > 0 && rpcPath.Match(target) {
-		return t.intern(target)
-	}
-	t.scratch = httppath.AppendKnownRoute(t.scratch[:0], target, truncated, routeword.Known)
-	return t.intern(t.scratch)
 }
 
 var httpStatuses = func() (texts [1000]string) {

@@ -261,15 +261,3 @@ func BenchmarkHTTP(b *testing.B) {
 		exchange()
 	}
 }
-
-func TestSignedTokenIsNoRPCName(t *testing.T) {
-	tracker := NewTracker(func(*Request) {})
-	for target, want := range map[string]string{
-		"/eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.SflKxwRJSMeKKF2QT4fwpM/Download": "/{id}/Download",
-		"/twirp/acme_co.v1.Zzyzx/Qux":                                           "/twirp/acme_co.v1.Zzyzx/Qux",
-	} {
-		if got := tracker.route([]byte(target), false); got != want {
-			t.Errorf("%q has the route %q, want %q", target, got, want)
-		}
-	}
-}

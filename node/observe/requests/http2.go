@@ -18,6 +18,7 @@ import (
 
 	"trivet/internal/http/h2"
 	"trivet/internal/http/http1"
+	"trivet/internal/http/httppath"
 )
 
 const (
@@ -305,7 +306,7 @@ func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
 	if grpc && isGRPCPath(h.path) {
 		x.Route = h.path
 	} else {
-		x.Route = t.route([]byte(h.path[:min(len(h.path), maxPath)]), len(h.path) > maxPath)
+		x.Route, _ = d.conn.route([]byte(h.path[:min(len(h.path), maxPath)]), len(h.path) > maxPath)
 	}
 	if grpc {
 		x.setGRPC()
@@ -338,13 +339,10 @@ func (x *exchange) setGRPC() {
 	}
 }
 
-// maxRPCPath is more than the length of any method's full name.
-const maxRPCPath = 256
-
 // isGRPCPath matches /package.Service/Method.
 func isGRPCPath(path string) bool {
 	const nameBytes = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_./"
-	return len(path) <= maxRPCPath && strings.Count(path, "/") == 2 && path[0] == '/' && strings.Trim(path, nameBytes) == ""
+	return len(path) <= httppath.MaxRPCPath && strings.Count(path, "/") == 2 && path[0] == '/' && strings.Trim(path, nameBytes) == ""
 }
 
 // grpcCodes are the names in https://grpc.io/docs/guides/status-codes.

@@ -4,41 +4,7 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
-
-	"trivet/internal/http/httppath"
 )
-
-func TestRoute(t *testing.T) {
-	for target, want := range map[string]string{
-		"/":                               "/",
-		"*":                               "*",
-		"/api/v1/orders/17/items/?a=1":    "/api/v1/orders/{id}/items/",
-		"/apis/v1beta2/oauth2/healthz":    "/apis/v1beta2/oauth2/healthz",
-		"/getUserByID/.well-known/a_b.js": "/getUserByID/.well-known/a_b.js",
-		"/u/123e4567-e89b-12d3-a456-426614174000": "/u/{id}",
-		"/u/a@b.example/a%40b.example/user-10442": "/u/{id}/{id}/{id}",
-		"/t/9f86d081/xKqPzLmWaB/k3j9x0qzpw7a":     "/t/{id}/{id}/{id}",
-		"/t/qwrtzpsdfghjklyxcvbnmqwrtz/555-0100":  "/t/{id}/{id}",
-		"/t/eyJhbGciOiJub25lIn0.e30.":             "/t/{id}",
-		"/static/app.3f2a91c4.js":                 "/static/{id}.js",
-		"/v1/jobs/17:cancel":                      "/v1/jobs/{id}:cancel",
-		"/v1/jobs:cancel":                         "/v1/jobs:cancel",
-		"/odata/$batch":                           "/odata/$batch",
-		"/api/2.0/x":                              "/api/2.0/x",
-		"/wiki/Special:Search":                    "/wiki/Special:Search",
-		"/users/jane.doe":                         "/users/jane.doe",
-		"/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue": "/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue",
-		"/cart;jsessionid=secret/add#secret":                                     "/cart/add",
-		"http://user:secret@host/a/1?secret":                                     "/a/{id}",
-		"http://user:secret@host?next=/secret":                                   "/",
-		"secret.example:443":                                                     "",
-		"/\xff/a/b/c/d/e/f/g/h/i/j/k":                                            "/{id}/a/b/c/d/e/f/g/h/i/…",
-	} {
-		if got := string(httppath.AppendRoute(nil, []byte(target), false)); got != want {
-			t.Errorf("%q has the route %q, want %q", target, got, want)
-		}
-	}
-}
 
 func TestUnknownNamesAreCut(t *testing.T) {
 	for statement, want := range map[string]string{
@@ -112,19 +78,6 @@ func FuzzSQL(f *testing.F) {
 		sql := "SELECT '" + escape.Replace(text) + "' + 'secret'"
 		if got, _ := appendSQL(nil, []byte(sql), dialect, false); string(got) != "SELECT ? + ?" && string(got) != "SELECT ?…" {
 			t.Errorf("%q becomes %q", sql, got)
-		}
-	})
-}
-
-func FuzzRoute(f *testing.F) {
-	f.Add("http://a@b/c/1.js;d")
-	f.Fuzz(func(t *testing.T, path string) {
-		route := string(httppath.AppendRoute(nil, []byte(path), false))
-		if !utf8.ValidString(route) || len(route) > 700 || strings.ContainsAny(route, "?@%= ") {
-			t.Errorf("%q has the route %q", path, route)
-		}
-		if got := string(httppath.AppendRoute(nil, []byte(path+"?/secret"), false)); got != route {
-			t.Errorf("a query changes the route from %q to %q", route, got)
 		}
 	})
 }

@@ -47,6 +47,7 @@ type Tracker struct {
 	aliases map[addressKey][]alias
 	served  map[servedKey]bool
 
+	router   router
 	texts    map[string]string
 	textSize int
 	scratch  []byte
@@ -119,6 +120,7 @@ func (t *Tracker) Expire(now time.Duration) {
 		t.resize(c)
 	}
 	t.expireLookups(now)
+	t.router.expire(now)
 	t.expireUnread(now)
 }
 

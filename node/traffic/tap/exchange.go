@@ -138,10 +138,9 @@ func (x *exchange) selectTaps() {
 	}
 	for _, t := range candidates {
 		switch {
-		case !t.Filter.Match(&r.request):
-		case t.Catch != nil:
+		case t.Catch != nil && t.Filter.MatchRoute(&r.request):
 			x.taps = append(x.taps, t)
-		default:
+		case t.Catch == nil && t.Filter.Match(&r.request):
 			x.copies = append(x.copies, r.copyRequest(t, x))
 		}
 	}

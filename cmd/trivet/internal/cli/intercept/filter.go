@@ -1,15 +1,13 @@
 package intercept
 
 import (
-	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
 
 	"trivet/client"
-	"trivet/internal/lazyregexp"
+	"trivet/internal/http/httppath"
 	"trivet/internal/output/render"
 	"trivet/local/session"
 )
@@ -132,28 +130,16 @@ func splitRoute(route string) (method, path string) {
 	return "", route
 }
 
-// placeholder matches a quoted {id}, which stands for one segment of a path.
-var placeholder = lazyregexp.New(`\\\{\w+\\\}`)
-
-// escapes matches percent-encoded text, as copied from a URL. A filter sees the decoded path.
-var escapes = lazyregexp.New(`(%[[:xdigit:]]{2})+`)
-
 // pathPattern converts a route to an element of [client.HTTPFilter.Paths].
 func pathPattern(path string) string {
 	if start, ok := strings.CutSuffix(path, "/…"); ok { // "trivet top" has shortened it
 		path = start + "/*"
 	}
-	quoted := regexp.QuoteMeta(path)
-	isPlain := !placeholder.MatchString(quoted) && !escapes.MatchString(path)
-	// The filter refuses a query, and a path without its slash.
-	if !strings.HasPrefix(path, "/") || strings.Contains(path, "?") || isPlain {
+	// The filter refuses a query, and a path without its slash. It sees the decoded path.
+	if !strings.HasPrefix(path, "/") || strings.Contains(path, "?") || !strings.ContainsAny(path, "{%") {
 		return path
 	}
-	expr := strings.ReplaceAll(placeholder.ReplaceAllString(quoted, "[^/]+"), `\*`, ".*")
-	return ":path-regex:^" + escapes.ReplaceAllStringFunc(expr, func(escaped string) string {
-		text, _ := url.PathUnescape(escaped) // it is well formed
-		return regexp.QuoteMeta(text)
-	}) + "$"
+	return ":path-regex:" + httppath.Regexp(path)
 }
 
 // splitHeader parses NAME=VALUE or, as in curl, "NAME: VALUE".

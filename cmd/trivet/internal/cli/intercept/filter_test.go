@@ -10,6 +10,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/http/httppath"
 	"trivet/internal/output/render"
 )
 
@@ -72,6 +73,38 @@ func TestValuesAreLiteral(t *testing.T) {
 			req, err := ParseRequest("", append(sent.routes, "/")[0], sent.headers)
 			if err != nil || filter.Match(req) != want {
 				t.Errorf("filter %s, request with %q: %v; want a match: %t", filter, text, err, want)
+			}
+		}
+	}
+}
+
+// TestRoutesSelectTheirRequests gives --route what "trivet top" shows for a request.
+func TestRoutesSelectTheirRequests(t *testing.T) {
+	declared, _ := httppath.ParseTemplates([]string{"/users/{user-name}.json", "/files/{path...}", "/my%20page/{número}"})
+	for target, other := range map[string]string{
+		"/zahlung?a=1":                          "/suche",
+		"/%D0%BE%D0%BF%D0%BB%D0%B0%D1%82%D0%B0": "/%D0%BF%D0%BE%D0%B8%D1%81%D0%BA",
+		"/api/xkcdqz/17":                        "/api/qzkfwj/17",
+		"/9f86d081884c7d65/k3j9x0qzpw7a.js":     "/9f86d081884c7d65/k3j9x0qzpw7b.js",
+		"/projects/group%2Fname/issues":         "/projects/group%2Fother/issues",
+		"/search/jane%20doe":                    "/search/john%20doe",
+		"/cart;jsessionid=1/add":                "/cart;jsessionid=1/remove",
+		"/odata/Products(17)/order-10442":       "/odata/Orders(17)/order-10442",
+		"/users/jane.json":                      "/users/jane.xml",
+		"/files/a/b":                            "/file/a/b",
+		"/my%20page/1":                          "/my-page/1",
+		"/1/a/b/c/d/e/f/g/h/i/j/k":              "/1/a",
+	} {
+		route, _ := new(httppath.Namer).Append([]byte("GET "), httppath.Request{Target: []byte(target), Templates: declared})
+		o := FilterOptions{routes: []string{string(route)}}
+		spec, err := o.Parse()
+		filter, parseErr := httpfilter.Parse(httpfilter.Headers(nil, spec.Methods, ""), spec.Paths)
+		if err != nil || parseErr != nil {
+			t.Fatal(string(route), err, parseErr)
+		}
+		for sent, want := range map[string]bool{target: true, other: false} {
+			if req, _ := ParseRequest("GET", sent, nil); filter.MatchRoute(req) != want {
+				t.Errorf("--route %q catches %s: %t, want %t", route, sent, !want, want)
 			}
 		}
 	}
