@@ -139,6 +139,8 @@ func (t Target) Pods() (pods []*commandv1.Pod) {
 type Placement struct {
 	Key
 	Pod *commandv1.Pod
+	// Routes has the templates of the HTTP routes that a Kubernetes pod declares, separated by spaces.
+	Routes string
 }
 
 // Network describes the cluster's addresses. Unknown fields are zero.

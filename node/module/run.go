@@ -240,6 +240,7 @@ func (r *runner) start(ctx context.Context, b *modbundle.Bundle, out output) (qu
 		}
 		current.tables, sinks = append(current.tables, t), append(sinks, t.append)
 	}
+	filter.Routes = current.tables[0].lookup.FindRoutes
 	current.Worker, err = r.workers.Start(ctx, b, filter, sinks...)
 	if err != nil {
 		current.release()

@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/errs"
+	"trivet/internal/http/httppath"
 	"trivet/internal/lazyregexp"
 )
 
@@ -59,6 +60,7 @@ type fileWorkload struct {
 	Name        string    `json:"name" doc:"Workload name. Required."`
 	Kind        string    `json:"kind" doc:"Workload kind, such as StatefulSet. Defaults to Deployment."`
 	RoutedPorts []uint16  `json:"routedPorts" doc:"TCP ports whose requests pass through the node daemon even when nothing is intercepted. A new intercept's filter then applies immediately, even to connections that are already open."`
+	Routes      []string  `json:"routes" doc:"Templates of the workload's HTTP routes, such as /users/{name}/posts or /files/{path...}. A request that matches one is recorded under it."`
 	Pods        []filePod `json:"pods" doc:"Instances of the workload on this node. At least one is required."`
 }
 
@@ -164,6 +166,11 @@ func (p *parser) parseWorkload(path string, fw fileWorkload) *Workload {
 	if slices.Contains(fw.RoutedPorts, 0) {
 		p.errorf(path+".routedPorts", "0 is not a port")
 	}
+	routes, err := httppath.ParseTemplates(fw.Routes)
+	if err != nil {
+		p.errorf(path+".routes", "%v", err)
+	}
+	w.Routes = routes.String()
 	if len(fw.Pods) == 0 {
 		p.errorf(path+".pods", "at least one pod is needed")
 	}

@@ -21,6 +21,8 @@ const (
 type Workload struct {
 	Namespace, Name, Kind string
 	Pods                  []*Pod
+	// Routes has the templates of the HTTP routes that the workloads file declares, separated by spaces.
+	Routes string
 }
 
 // A Pod is one replica of a workload.
@@ -155,7 +157,8 @@ func (s *Set) Assigned(a *nodev1.AgentAssignment) *Pod {
 // Equal reports whether both sets contain equal pods.
 func (s *Set) Equal(o *Set) bool {
 	return slices.EqualFunc(s.Workloads, o.Workloads, func(a, b *Workload) bool {
-		return a.Namespace == b.Namespace && a.Name == b.Name && a.Kind == b.Kind && slices.EqualFunc(a.Pods, b.Pods, (*Pod).Equal)
+		return a.Namespace == b.Namespace && a.Name == b.Name && a.Kind == b.Kind && a.Routes == b.Routes &&
+			slices.EqualFunc(a.Pods, b.Pods, (*Pod).Equal)
 	})
 }
 

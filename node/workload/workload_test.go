@@ -130,6 +130,24 @@ func TestPodUIDIsStablePerNode(t *testing.T) {
 	}
 }
 
+func TestRoutesChangeSetButNotPods(t *testing.T) {
+	parse := func(routes string) *workload.Set {
+		set, err := workload.Parse("workloads.yaml", "node", []byte(`workloads: [{namespace: a, name: w, routes: [`+routes+`],
+			pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return set
+	}
+	before, after := parse(""), parse(`"/users/{name}", /users/me`)
+	if got := after.Workloads[0].Routes; got != "/users/{name} /users/me" {
+		t.Errorf("routes = %q", got)
+	}
+	if before.Equal(after) || !before.Workloads[0].Pods[0].Equal(after.Workloads[0].Pods[0]) {
+		t.Error("new routes must reach the file's readers, and must not restart an agent")
+	}
+}
+
 func TestParseErrors(t *testing.T) {
 	t.Parallel()
 	pod := func(body string) string {
@@ -142,6 +160,10 @@ func TestParseErrors(t *testing.T) {
 		"empty workload": {
 			"workloads: [{}]",
 			"workloads[0].namespace: missing; workloads[0].name: missing; workloads[0].pods: at least one pod is needed",
+		},
+		"route": {
+			strings.Replace(pod("uid: u"), "pods:", "routes: [/users/:name], pods:", 1),
+			`workloads[0].routes: invalid route "/users/:name": write a parameter as {name}`,
 		},
 		"empty pod": {
 			"workloads: [{namespace: a, name: w, pods: [{}]}]",

@@ -140,6 +140,7 @@ func (s *Service) ListPodOwners(ctx context.Context, _ *nodev1.ListPodOwnersRequ
 				Name:      p.Pod.GetName(),
 				Uid:       p.Pod.GetUid(),
 				Workload:  p.Name,
+				Routes:    p.Routes,
 			})
 		}
 	}

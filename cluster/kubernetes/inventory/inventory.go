@@ -207,7 +207,7 @@ func (v *Inventory) PodsOn(node string) (out []catalog.Placement) {
 
 func (v *Inventory) placeLocked(pod *object) catalog.Placement {
 	w, _ := v.graph.workloadOf(pod)
-	return catalog.Placement{Key: catalog.Key{Namespace: pod.namespace, Name: w.name}, Pod: pod.pod}
+	return catalog.Placement{Key: catalog.Key{Namespace: pod.namespace, Name: w.name}, Pod: pod.pod, Routes: pod.declaredRoutes}
 }
 
 // Find implements [catalog.Catalog]. It also accepts an [fsm.QualifiedName].

@@ -62,6 +62,8 @@ type object struct {
 	serviceLinks bool
 	// routed marks a scheduled pod that needs its agent although nobody uses its workload.
 	routed bool
+	// declaredRoutes is [catalog.Placement.Routes].
+	declaredRoutes string
 	// hostname and subdomain give a pod a name below the Service called subdomain.
 	hostname, subdomain string
 	// templateFrom is a Rollout's workloadRef.

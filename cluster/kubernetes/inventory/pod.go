@@ -56,6 +56,9 @@ func (o *object) setPod(p *corev1.Pod) {
 		ports, _ := parseRoutedPorts(p)
 		o.routed = len(ports) > 0 && p.Spec.NodeName != ""
 	}
+	if annotation := p.Annotations[routesAnnotation]; annotation != "" {
+		o.declaredRoutes, o.status.RoutesProblem = parseRoutes(annotation)
+	}
 	o.privileged = p.Spec.HostPID || slices.ContainsFunc(p.Spec.Containers, func(c corev1.Container) bool {
 		return c.SecurityContext != nil && ptr.Deref(c.SecurityContext.Privileged, false)
 	})

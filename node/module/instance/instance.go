@@ -58,6 +58,8 @@ type Config struct {
 	// guest whose events name no process is refused, and otherwise it gets all.
 	Includes func(ebpf.Subject) bool
 	Strict   bool
+	// Routes, if set, is for the decoder of requests; see [trivet/node/observe/requests.Tracker.DeclareRoutes]. It may block.
+	Routes func(cgroup uint64, pid uint32) string
 	// CacheDir is as in [wasm.Options]. It is used only before Confine.
 	CacheDir string
 	// Prepared, if set, is called by Start when only attaching the programs is left. It may block.

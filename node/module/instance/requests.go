@@ -111,6 +111,7 @@ func (i *Instance) startRequestConverter(o *output) (_ *requestConverter, err er
 	}
 	c := &requestConverter{instance: i, out: o, advised: make(map[uint64]uint8), resampled: make(map[uint64]time.Duration)}
 	c.tracker, c.waiting = requests.NewTracker(c.appendRow), i.outputs[waiting]
+	c.tracker.DeclareRoutes(i.cfg.Routes)
 	for name, m := range map[string]*ebpf.Map{"ignored": &c.ignored, "shifts": &c.shifts, "overflow": &c.overflow} {
 		*m, err = i.probe.Map(name)
 		if err != nil {

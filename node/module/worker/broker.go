@@ -41,8 +41,8 @@ type broker struct {
 	pending   []*uprobe.Probe
 	iterators []*os.File
 
-	// includes is [Filter.Includes].
-	includes atomic.Pointer[func(cgroup uint64, pid uint32) bool]
+	// filter is set when the worker may attach its programs.
+	filter atomic.Pointer[Filter]
 
 	sealed  atomic.Bool
 	counter atomic.Pointer[ebpf.Counter] // closed by the Worker
@@ -65,16 +65,44 @@ func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 		if err != nil {
 			return
 		}
-		file, err := b.handle(ctx, body, fd)
-		if file == nil {
-			err = writePacket(conn, encodeStatus(err), noFD)
-		} else {
-			err = errors.Join(writePacket(conn, nil, int(file.Fd())), file.Close())
-		}
-		if err != nil {
+		if err := b.answer(ctx, conn, body, fd); err != nil {
 			return
 		}
 	}
+}
+
+// answer replies to a call and takes ownership of fd.
+func (b *broker) answer(ctx context.Context, conn *net.UnixConn, body []byte, fd int) error {
+	req, err := b.accept(body, fd)
+	if err != nil {
+		return writePacket(conn, encodeStatus(err), noFD)
+	}
+	if req.Op == opRoutes {
+		return writePacket(conn, []byte(b.findRoutes(req.Subject)), noFD)
+	}
+	file, err := b.handle(ctx, req, fd)
+	if file == nil {
+		return writePacket(conn, encodeStatus(err), noFD)
+	}
+	return errors.Join(writePacket(conn, nil, int(file.Fd())), file.Close())
+}
+
+// accept decodes a call. It closes fd if it refuses the call.
+func (b *broker) accept(body []byte, fd int) (req call, err error) {
+	err = json.Unmarshal(body, &req)
+	needsFD := slices.Contains([]operation{opCounter, opMarks, opSkips, opUprobe, opNetwork, opIterate}, req.Op)
+	if err != nil || !b.permits(req) || (fd != noFD) != needsFD {
+		closeFD(fd)
+		return req, fmt.Errorf("host refuses the call %.100q", body)
+	}
+	return req, nil
+}
+
+func (b *broker) findRoutes(s ebpf.Subject) string {
+	if find := b.filter.Load().Routes; find != nil {
+		return find(s.Cgroup, s.PID)
+	}
+	return ""
 }
 
 // openInto stores the handle that open returns for fd, unless that fails.
@@ -86,15 +114,8 @@ func openInto[T any](to *atomic.Pointer[T], open func(fd int) (*T, error), fd in
 	return err
 }
 
-// handle performs a call and takes ownership of fd.
-func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, error) {
-	var req call
-	err := json.Unmarshal(body, &req)
-	needsFD := slices.Contains([]operation{opCounter, opMarks, opSkips, opUprobe, opNetwork, opIterate}, req.Op)
-	if err != nil || !b.permits(req) || (fd != noFD) != needsFD {
-		closeFD(fd)
-		return nil, fmt.Errorf("host refuses the call %.100q", body)
-	}
+// handle performs a permitted call and takes ownership of fd.
+func (b *broker) handle(ctx context.Context, req call, fd int) (_ *os.File, err error) {
 	switch req.Op {
 	case opCounter:
 		counter, err := ebpf.OpenCounter(fd)
@@ -121,7 +142,7 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 	case opDetach:
 		b.detach()
 	case opIncludes:
-		if !(*b.includes.Load())(req.Subject.Cgroup, req.Subject.PID) {
+		if !b.filter.Load().Includes(req.Subject.Cgroup, req.Subject.PID) {
 			err = errExcluded
 		}
 	case opOpen:
@@ -151,7 +172,7 @@ func (b *broker) closeIterators() {
 }
 
 func (b *broker) permits(req call) bool {
-	programs, setup := b.manifest.Programs, !b.sealed.Load()
+	programs, setup, filter := b.manifest.Programs, !b.sealed.Load(), b.filter.Load()
 	declared := req.Program >= 0 && req.Program < len(programs)
 	// The worker is not trusted: it may attach only as many programs as it declares, and only before opSeal.
 	mayAttach := setup && declared && len(b.pending)+len(b.links) < len(programs)
@@ -171,7 +192,9 @@ func (b *broker) permits(req call) bool {
 	case opSeal:
 		return setup
 	case opIncludes:
-		return b.includes.Load() != nil
+		return filter != nil && filter.Includes != nil
+	case opRoutes:
+		return filter != nil && b.manifest.Decoder != ""
 	case opOpen:
 		// Only a module with a stack column needs files, for their symbols.
 		return slices.ContainsFunc(slices.Concat(b.schemas...), func(c rowset.Column) bool { return c.Type == rowset.Stack })

@@ -50,7 +50,11 @@ func TestBrokerRefusesCalls(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := b.handle(t.Context(), []byte(c.body), fd); !strings.Contains(fmt.Sprint(err), c.want) {
+		req, err := b.accept([]byte(c.body), fd)
+		if err == nil {
+			_, err = b.handle(t.Context(), req, fd)
+		}
+		if !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("handle(%+v) = %v", c, err)
 		}
 	}

@@ -48,6 +48,8 @@ const (
 	opDetach operation = "detach"
 	// opIncludes fails unless the events of a process may reach the guest.
 	opIncludes operation = "includes"
+	// opRoutes returns the routes that a process declares. Its reply is their text instead of a status.
+	opRoutes operation = "routes"
 	// opOpen returns a file for the symbolizer.
 	opOpen operation = "open"
 	// opIterate passes the link of an iterator, which the host starts in every network namespace.
@@ -102,8 +104,8 @@ type controlClient struct {
 	buf  [maxPacket]byte
 }
 
-// do makes a call and returns the descriptor in the reply, or noFD.
-func (c *controlClient) do(req call, fd int) (int, error) {
+// exchange makes a call and returns the reply, and the descriptor in it or noFD.
+func (c *controlClient) exchange(req call, fd int) ([]byte, int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	body, err := json.Marshal(req)
@@ -114,7 +116,16 @@ func (c *controlClient) do(req call, fd int) (int, error) {
 		body, fd, err = readPacket(c.conn, c.buf[:])
 	}
 	if err != nil {
-		return noFD, fmt.Errorf("call host: %w", err)
+		return nil, noFD, fmt.Errorf("call host: %w", err)
+	}
+	return slices.Clone(body), fd, nil
+}
+
+// do makes a call whose reply is a status, and returns the descriptor in it or noFD.
+func (c *controlClient) do(req call, fd int) (int, error) {
+	body, fd, err := c.exchange(req, fd)
+	if err != nil {
+		return noFD, err
 	}
 	return fd, decodeStatus(body)
 }
@@ -135,6 +146,12 @@ func (c *controlClient) openFile(r symbols.Request) (*os.File, error) {
 
 func (c *controlClient) includes(s ebpf.Subject) bool {
 	return c.send(call{Op: opIncludes, Subject: s}, noFD) == nil
+}
+
+func (c *controlClient) findRoutes(cgroup uint64, pid uint32) string {
+	// A call fails only if the host is gone, and then nobody takes the rows.
+	routes, _, _ := c.exchange(call{Op: opRoutes, Subject: ebpf.Subject{Cgroup: cgroup, PID: pid}}, noFD)
+	return string(routes)
 }
 
 // ShareCounter implements ebpf.Host.

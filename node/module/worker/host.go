@@ -78,6 +78,8 @@ type Filter struct {
 	Strict   bool
 	// Scoped enables [Worker.Skip].
 	Scoped bool
+	// Routes is as in [instance.Config]. Only that of Start is used.
+	Routes func(cgroup uint64, pid uint32) string
 }
 
 // A Host starts worker processes. It is safe for concurrent use.
@@ -114,8 +116,8 @@ func (h *Host) Check(ctx context.Context, b *modbundle.Bundle, f Filter) error {
 
 // A turn is what a worker needs once it may attach its programs.
 type turn struct {
-	sinks    []func(rowset.Block)
-	includes func(cgroup uint64, pid uint32) bool
+	sinks  []func(rowset.Block)
+	filter Filter
 }
 
 // A standby is a worker that waits to attach its programs.
@@ -162,7 +164,7 @@ func (h *Host) Prepare(ctx context.Context, b *modbundle.Bundle, f Filter) error
 // must not retain their data. ctx applies only to startup. If Start fails, the worker has
 // exited.
 func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, f Filter, sinks ...func(rowset.Block)) (*Worker, error) {
-	t := turn{sinks, f.Includes}
+	t := turn{sinks, f}
 	if found, ok := h.standbys.LoadAndDelete(b); ok {
 		s := found.(*standby)
 		ctx, cancel := context.WithTimeout(ctx, startTimeout)

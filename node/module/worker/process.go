@@ -107,7 +107,8 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 	defer table.Close()
 	cfg := instance.Config{
 		Bundle: b, Loader: loader, Symbols: table, CacheDir: s.CacheDir, Prepared: p.awaitTurn, Confine: client.confine,
-		Sink: p.bufferRows, Log: p.logLine, Warn: p.sendWarning, Failed: func(err error) { p.failure = err },
+		Routes: client.findRoutes,
+		Sink:   p.bufferRows, Log: p.logLine, Warn: p.sendWarning, Failed: func(err error) { p.failure = err },
 		Flushed: func(c instance.Counters) {
 			c.Goroutines = uint64(runtime.NumGoroutine())
 			p.onFlush(c)

@@ -342,9 +342,7 @@ func (w *Worker) handlePrepared() error {
 		return err
 	}
 	w.sinks = t.sinks
-	if t.includes != nil {
-		w.broker.includes.Store(&t.includes)
-	}
+	w.broker.filter.Store(&t.filter)
 	_, err = w.conn.Write([]byte{0})
 	return err
 }

@@ -3,6 +3,7 @@
 package pods
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -195,6 +196,21 @@ func (l *Lookup) Find(cgroup uint64, pid uint32) Origin {
 		Foreign:   !w.cfg.owns(o),
 		Running:   t != nil && t.end == 0,
 	}
+}
+
+// FindRoutes returns the templates that the pod of a recent process declares, separated by spaces. Unlike
+// Annotate, it is safe for concurrent use. It may wait too.
+func (l *Lookup) FindRoutes(cgroup uint64, pid uint32) string {
+	w := l.watcher.Load()
+	if w == nil {
+		return ""
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.drainLocked()
+	now := tasks.Now()
+	o := w.awaitOwnerLocked(cgroup, pid, period{now - l.lag, now})
+	return cmp.Or(o.routes, w.fileRoutes[podKey{o.names.Namespace, o.names.Pod, o.podUID}])
 }
 
 func (l *Lookup) readIDs(row []rowset.Value) (cgroup uint64, tid uint32) {

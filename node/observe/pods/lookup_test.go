@@ -45,8 +45,8 @@ func openLookup(t testing.TB, cfg Config) *Lookup {
 	return l
 }
 
-// makeRow returns the row that a module would report for a local process.
-func makeRow(l *Lookup, pid int) rowset.Block {
+// findGlobalPID returns the ID by which the kernel knows a local process.
+func findGlobalPID(l *Lookup, pid int) uint32 {
 	global := uint32(pid)
 	w := l.watcher.Load()
 	if tasks.Nested() {
@@ -59,6 +59,12 @@ func makeRow(l *Lookup, pid int) rowset.Block {
 			}
 		}
 	}
+	return global
+}
+
+// makeRow returns the row that a module would report for a local process.
+func makeRow(l *Lookup, pid int) rowset.Block {
+	global := findGlobalPID(l, pid)
 	data := rowset.AppendNumber(nil, uint64(time.Now().UnixNano()))
 	return rowset.Block{Columns: testColumns, Len: 1, Data: rowset.AppendNumber(data, uint64(global))}
 }
@@ -116,14 +122,19 @@ func TestContainers(t *testing.T) {
 	d, cfg := startRuntime(t)
 	cfg.ListOwners = func(context.Context) ([]*nodev1.PodOwner, error) {
 		return []*nodev1.PodOwner{
-			{Namespace: "shop", Name: "web-1", Uid: "uid-web-1", Workload: "web"},
-			{Namespace: "other", Name: "web-1", Uid: "uid-web-1", Workload: "forged"},
+			{Namespace: "shop", Name: "web-1", Uid: "uid-web-1", Workload: "web", Routes: "/users/{name}"},
+			{Namespace: "other", Name: "web-1", Uid: "uid-web-1", Workload: "forged", Routes: "/{forged}"},
 		}, nil
 	}
 	web := d.Run(t, makePodSpec("web-1"))
 	l := openLookup(t, cfg)
 	expectNames(t, l, web.PID, "shop/web-1/app/web")
 	expectNames(t, l, web.Exec(t), "shop/web-1/app/web")
+	for pid, want := range map[int]string{web.PID: "/users/{name}", os.Getpid(): ""} {
+		if got := l.FindRoutes(0, findGlobalPID(l, pid)); got != want {
+			t.Errorf("the routes of process %d = %q, want %q", pid, got, want)
+		}
+	}
 	web.Stop(t)
 	web.Start(t)
 	expectNames(t, l, web.PID, "shop/web-1/app/web")

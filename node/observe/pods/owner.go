@@ -20,6 +20,8 @@ type owner struct {
 	deadline time.Time
 	// instance and podUID come from the container's [containerd.Entry].
 	instance, podUID string
+	// routes has the templates that a Kubernetes pod declares.
+	routes string
 	// outside is set unless the process is known to be in the node's PID namespace.
 	outside bool
 }

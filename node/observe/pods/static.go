@@ -31,6 +31,16 @@ func listStatics(set *workload.Set) (keys []staticKey) {
 	return keys
 }
 
+func listRoutes(set *workload.Set) map[podKey]string {
+	routes := make(map[podKey]string)
+	for _, w := range set.Workloads {
+		for _, p := range w.Pods {
+			routes[podKey{namespace: w.Namespace, name: p.Name}] = w.Routes
+		}
+	}
+	return routes
+}
+
 // setStatics assigns processes to the containers of the workloads file. A container is
 // bound to its process only once, because the file may outlast the process.
 func (x *index) setStatics(keys []staticKey) {

@@ -77,7 +77,9 @@ type watcher struct {
 	tracker          *tasks.Tracker
 	index            *index
 	runtime, manager source
-	workloads        map[podKey]string // the manager's latest answer
+	workloads        map[podKey]*nodev1.PodOwner // the manager's latest answer
+	// fileRoutes has the templates that the workloads file declares. Its keys have no UID.
+	fileRoutes map[podKey]string
 	// answered is broadcast after each request to a source.
 	answered                       notify.Signal
 	trackerErr, dockerErr, fileErr error
@@ -231,20 +233,24 @@ func (w *watcher) refreshWorkloads(ctx context.Context) (again bool, err error) 
 	return len(w.listRecentLocked(gapWorkload)) > 0, nil
 }
 
-func indexWorkloads(pods []*nodev1.PodOwner) map[podKey]string {
-	workloads := make(map[podKey]string, len(pods))
+func indexWorkloads(pods []*nodev1.PodOwner) map[podKey]*nodev1.PodOwner {
+	workloads := make(map[podKey]*nodev1.PodOwner, len(pods))
 	for _, p := range pods {
-		workloads[podKey{p.GetNamespace(), p.GetName(), p.GetUid()}] = p.GetWorkload()
+		workloads[podKey{p.GetNamespace(), p.GetName(), p.GetUid()}] = p
 	}
 	return workloads
 }
 
-// applyWorkloadsLocked names the workloads of containers. A container keeps the name
+// applyWorkloadsLocked names the workloads of containers. A container keeps the name, and its routes,
 // after its pod or controller is deleted.
 func (w *watcher) applyWorkloadsLocked() {
 	for _, o := range w.index.cgroups.containers {
 		names := o.names
-		names.Workload = w.workloads[podKey{names.Namespace, names.Pod, o.podUID}]
+		pod := w.workloads[podKey{names.Namespace, names.Pod, o.podUID}]
+		if pod == nil {
+			continue
+		}
+		names.Workload, o.routes = pod.GetWorkload(), pod.GetRoutes()
 		if names.Workload != "" && names != o.names {
 			o.setNames(names)
 		}
@@ -310,6 +316,7 @@ func (w *watcher) applyFile(file *workload.File) (changed <-chan struct{}) {
 	defer w.mu.Unlock()
 	w.drainLocked()
 	w.index.setStatics(listStatics(set))
+	w.fileRoutes = listRoutes(set)
 	return changed
 }
 

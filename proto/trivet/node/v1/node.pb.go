@@ -2527,7 +2527,9 @@ type PodOwner struct {
 	// The UID by which the container runtime knows the pod.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The workload's name, or empty if the pod's controller is unknown.
-	Workload      string `protobuf:"bytes,4,opt,name=workload,proto3" json:"workload,omitempty"`
+	Workload string `protobuf:"bytes,4,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The templates of the HTTP routes that the pod declares, separated by spaces.
+	Routes        string `protobuf:"bytes,5,opt,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2586,6 +2588,13 @@ func (x *PodOwner) GetUid() string {
 func (x *PodOwner) GetWorkload() string {
 	if x != nil {
 		return x.Workload
+	}
+	return ""
+}
+
+func (x *PodOwner) GetRoutes() string {
+	if x != nil {
+		return x.Routes
 	}
 	return ""
 }
@@ -3494,12 +3503,13 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x12workload_addresses\x18\x02 \x03(\tR\x11workloadAddresses\"\x16\n" +
 	"\x14ListPodOwnersRequest\"E\n" +
 	"\x15ListPodOwnersResponse\x12,\n" +
-	"\x04pods\x18\x01 \x03(\v2\x18.trivet.node.v1.PodOwnerR\x04pods\"j\n" +
+	"\x04pods\x18\x01 \x03(\v2\x18.trivet.node.v1.PodOwnerR\x04pods\"\x82\x01\n" +
 	"\bPodOwner\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\bworkload\x18\x04 \x01(\tR\bworkload\"J\n" +
+	"\bworkload\x18\x04 \x01(\tR\bworkload\x12\x16\n" +
+	"\x06routes\x18\x05 \x01(\tR\x06routes\"J\n" +
 	"\x13ResolvePeersRequest\x123\n" +
 	"\aqueries\x18\x01 \x03(\v2\x19.trivet.node.v1.PeerQueryR\aqueries\"C\n" +
 	"\tPeerQuery\x12\x1c\n" +

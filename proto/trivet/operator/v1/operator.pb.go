@@ -2793,7 +2793,9 @@ type Pod struct {
 	LastExit *ContainerExit `protobuf:"bytes,11,opt,name=last_exit,json=lastExit,proto3" json:"last_exit,omitempty"`
 	// Set only outside Kubernetes, if the node knows the process of none of the containers, as when
 	// the workloads file gives them no pid. Such a pod has no rows.
-	LacksProcess  bool `protobuf:"varint,12,opt,name=lacks_process,json=lacksProcess,proto3" json:"lacks_process,omitempty"`
+	LacksProcess bool `protobuf:"varint,12,opt,name=lacks_process,json=lacksProcess,proto3" json:"lacks_process,omitempty"`
+	// Says which entry of the annotation trivet.dev/routes was ignored, if any.
+	RoutesProblem string `protobuf:"bytes,13,opt,name=routes_problem,json=routesProblem,proto3" json:"routes_problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2910,6 +2912,13 @@ func (x *Pod) GetLacksProcess() bool {
 		return x.LacksProcess
 	}
 	return false
+}
+
+func (x *Pod) GetRoutesProblem() string {
+	if x != nil {
+		return x.RoutesProblem
+	}
+	return ""
 }
 
 // ContainerExit describes how a container ended.
@@ -3373,7 +3382,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\vUnservedPod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\"\n" +
-	"\fdisconnected\x18\x03 \x01(\bR\fdisconnected\"\xaa\x03\n" +
+	"\fdisconnected\x18\x03 \x01(\bR\fdisconnected\"\xd1\x03\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
@@ -3390,7 +3399,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"stateSince\x12>\n" +
 	"\tlast_exit\x18\v \x01(\v2!.trivet.operator.v1.ContainerExitR\blastExit\x12#\n" +
-	"\rlacks_process\x18\f \x01(\bR\flacksProcess\"\x89\x01\n" +
+	"\rlacks_process\x18\f \x01(\bR\flacksProcess\x12%\n" +
+	"\x0eroutes_problem\x18\r \x01(\tR\rroutesProblem\"\x89\x01\n" +
 	"\rContainerExit\x12\x1c\n" +
 	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
