@@ -267,7 +267,7 @@ func describeCount(bad, all points) string {
 // describeRoutes names the route of some requests, or counts their routes.
 func describeRoutes(ps points) string {
 	routes := groupBy(ps, routeOf)
-	route := nameRoute(routes[0])
+	route := routes[0][0].route
 	switch {
 	case route.Protocol == "dns" && len(routes) > 1:
 		return "lookups such as " + stringsx.Truncate(shortestName(ps), maxTitle)
@@ -281,15 +281,6 @@ func describeRoutes(ps points) string {
 		return fmt.Sprintf("%d routes", len(routes))
 	}
 	return fmt.Sprintf("%d kinds of requests", len(routes))
-}
-
-// nameRoute returns the route of requests that share one, with their own path if several share that too.
-func nameRoute(ps points) Route {
-	route := ps[0].route.Route
-	if len(ps) > 1 && !ps.any(func(p point) bool { return p.series.Name != ps[0].series.Name }) {
-		route.Name = ps[0].series.Name
-	}
-	return route
 }
 
 // describeFailure names the most frequent status, and says so if it is not the only one.

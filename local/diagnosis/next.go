@@ -66,12 +66,16 @@ const slowerThanUnit = noticeable / 2
 // suggestCatch puts the command first that catches a request of t.
 func (f *finding) suggestCatch(t *trouble) {
 	bad := groupBy(t.bad, routeOf)[0]
-	f.Catch = &Catch{Route: nameRoute(bad)}
+	f.Catch = &Catch{Route: bad[0].route.Route}
 	args := []string{"trivet", "catch", t.self.Workload}
-	if failure := groupBy(bad, statusOf)[0][0]; t.class != failing || failure.lacksAnswer() {
+	switch failure := groupBy(bad, statusOf)[0][0]; {
+	case t.class == failing && failure.lacksAnswer() && bad.percentile(0.5) < noticeable:
+		f.Catch.Status = "failed" // a connection that is dropped at once is not slow
+		args = append(args, "--status", f.Catch.Status)
+	case t.class != failing || failure.lacksAnswer():
 		f.Catch.SlowerThan = min(max(bad.percentile(0.5)/2, slowerThanUnit).Truncate(slowerThanUnit), time.Second)
 		args = append(args, "--slower-than", f.Catch.SlowerThan.String())
-	} else {
+	default:
 		f.Catch.Status = statusOf(failure)
 		if f.Catch.Status == "" || f.Catch.Status[0] == '5' {
 			f.Catch.Status = "5xx"

@@ -173,17 +173,12 @@ type series struct {
 // peer returns the caller or the dependency.
 func (s series) peer() Endpoint { return cmp.Or(s.Caller, s.Route.Dependency) }
 
-// nameSeries sets the route and the caller of each series, and sorts them. Both ends of a request
-// get the same route, even if only one has seen enough of its paths to learn the pattern.
+// nameSeries sets the route and the caller of each series, and sorts them.
 func (c catalog) nameSeries(all []series) {
 	names := make(peerNames)
 	for _, s := range all {
 		names.learn(&s.Key, c.peerOf(&s.Key))
 	}
-	pathOf := func(r diagnosis.Route) requestcount.Path[Endpoint] {
-		return requestcount.Path[Endpoint]{Server: cmp.Or(r.Dependency, r.Workload), Protocol: r.Protocol, Name: r.Name}
-	}
-	paths := make(map[requestcount.Path[Endpoint]]uint64)
 	for _, s := range all {
 		s.Route = diagnosis.Route{Workload: selfOf(&s.Key), Protocol: s.Protocol, Operation: s.Operation, Name: s.Name, TLS: s.TLS}
 		peer := names.complete(&s.Key, c.peerOf(&s.Key))
@@ -192,14 +187,9 @@ func (c catalog) nameSeries(all []series) {
 		} else {
 			s.Route.Dependency = peer
 		}
-		for _, cell := range s.Cells {
-			paths[pathOf(s.Route)] += cell.Requests
-		}
 	}
-	patterns := requestcount.LearnPatterns(paths)
-	for _, s := range all {
-		s.Route.Name = cmp.Or(patterns[pathOf(s.Route)], s.Route.Name)
-	}
+	adoptServedRoutes(all)
+	combinePaths(all)
 	nameLoopbackCallers(all)
 	slices.SortFunc(all, func(a, b series) int {
 		if order := a.Route.Compare(b.Route); order != 0 {

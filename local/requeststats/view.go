@@ -161,6 +161,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	report.warnOfUndecoded(v.query.Namespace)
 	report.warnOfUnknownProcesses(v.query, v.window.catalog)
 	report.warnOfUnserved(v.query, v.window.catalog)
+	report.warnOfDeclaredRoutes(v.query, v.window.catalog)
 	report.warnOfSources(sources, offset, v.snapshot.Starting(Module))
 	// A node warns for all its pods after one slow lookup of a name.
 	if !slices.ContainsFunc(report.Edges, func(e Edge) bool { return e.To.Address != "" }) {

@@ -174,6 +174,31 @@ func TestFloodKeepsTotalsAndRareFailure(t *testing.T) {
 	}
 }
 
+func TestRareRouteOutlastsFlood(t *testing.T) {
+	// Among other good requests, a route cannot be told from a slug until its second request.
+	for status, mayLose := range map[string]uint64{"404": 0, "200": 1} {
+		const intervals, perInterval = 12, 2 * MaxSeries
+		c := NewCounter(Columns(false))
+		var fine, coarse []rowset.Block
+		for interval := range intervals {
+			at := time.Duration(interval) * FineStep
+			var rows []request
+			for i := range perInterval {
+				rows = append(rows, request{at: at, route: fmt.Sprint("/api/x", interval, "-", i), status: status})
+			}
+			c.Add(newBlock(slices.Insert(rows, interval%2*perInterval, request{at: at, route: "/api/payments", status: "200"})...))
+			f, c := c.Flush(epoch.Add(at + FineStep))
+			fine, coarse = append(fine, f...), append(coarse, c...)
+		}
+		for _, all := range [][]*Series{read(t, FineStep, fine), read(t, CoarseStep, coarse)} {
+			kept := sum(all, func(s *Series) bool { return s.Name == "/api/payments" }).Requests
+			if kept < intervals-mayLose || len(all) > MaxSeries || sum(all, nil).Requests != intervals*(perInterval+1) {
+				t.Errorf("beside status %s, the route keeps %d of %d requests, in %d series", status, kept, intervals, len(all))
+			}
+		}
+	}
+}
+
 func TestPercentilesAreWithinAccuracy(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	var rows []request
@@ -314,10 +339,20 @@ func TestPatterns(t *testing.T) {
 	add(4, 1, "/projects/*")
 	add(30, 1, "/api/*/{id}")
 	add(30, 1, "/*")
-	learned := LearnPatterns(paths)
+	add(30, 2, "/rest/*")
+	add(50, 3, "/shop/*")
+	add(1, 2, "/shop/rare")
+	add(3, 1, "/invite/{~*}.png")
+	add(2, 1, "/hooks/{~*}")
+	add(1, 1, "/keys/{~*}")
+	add(1, 1, "/keys/{id}")
+	add(1, 2, "/keys/{~ab}")
+	learned := LearnPatterns(paths, 50)
 	for path, want := range map[string]string{
 		"/wiki/v3": "/wiki/{id}", "/users/v3/posts": "/users/{id}/posts", "/users/jane.doe": "/users/{id}",
 		"/wiki/Special:Search": "", "/projects/v3": "", "/api/v3/{id}": "", "/v3": "",
+		"/rest/v3": "", "/shop/v3": "", "/shop/rare": "/shop/{id}",
+		"/invite/{~v1}.png": "/invite/{id}.png", "/hooks/{~v1}": "", "/keys/{~v0}": "/keys/{id}", "/keys/{~ab}": "",
 	} {
 		if got := learned[Path[int]{Protocol: "http", Name: path}]; got != want {
 			t.Errorf("%s becomes %q, want %q", path, got, want)
@@ -332,6 +367,7 @@ func BenchmarkAdd(b *testing.B) {
 		"one route":        func(int, *request) {},
 		"100 routes":       func(i int, r *request) { r.route = fmt.Sprint("/r", i%10, "/s", i/10%10) },
 		"flood of paths":   func(i int, r *request) { r.route = fmt.Sprint("/wiki/page", i) },
+		"recurring paths":  func(i int, r *request) { r.route = fmt.Sprint("/wiki/page", i%2000) },
 		"flood of callers": func(i int, r *request) { r.client, r.peer = false, address(i) },
 	} {
 		var blocks []rowset.Block

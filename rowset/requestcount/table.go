@@ -6,9 +6,9 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
+	"trivet/internal/recent"
 	"trivet/rowset"
 )
 
@@ -16,6 +16,8 @@ const (
 	// MaxSeries limits the series of one pod, or of all processes outside pods. It has room for the
 	// statements of a large application.
 	MaxSeries = 512
+	// shrunkSeries is the number of series that remain when a pod has reached that limit.
+	shrunkSeries = MaxSeries * 3 / 4
 	// troubleWeight is the number of ordinary requests that a failure, or a second of the longest
 	// latency, outweighs when series compete for room.
 	troubleWeight = 100
@@ -63,10 +65,15 @@ func (s *Series) total() (sum Cell) {
 
 func (s *Series) importance() float64 {
 	total := s.total()
-	if s.Outcome == "error" || s.Outcome == "unanswered" {
-		total.Requests *= troubleWeight
+	return float64(total.Requests*s.weight()) + troubleWeight*total.Max.Seconds()
+}
+
+// weight returns the number of ordinary requests that one with this key outweighs.
+func (k *Key) weight() uint64 {
+	if k.Outcome == "error" || k.Outcome == "unanswered" {
+		return troubleWeight
 	}
-	return float64(total.Requests) + troubleWeight*total.Max.Seconds()
+	return 1
 }
 
 // coarser returns the key into which k is combined with similar keys. Repeated calls end at one
@@ -100,6 +107,9 @@ type Table struct {
 	// whenever series are removed. identity is scratch space.
 	known    map[string]*Series
 	identity []byte
+	// sightings counts the series that each path has begun, up to recurring. It outlasts them, so that
+	// a route with little traffic is known to recur during a flood.
+	sightings recent.Map[uint8]
 }
 
 // NewTable returns a table whose intervals have the length step.
@@ -124,10 +134,11 @@ func (t *Table) Series() iter.Seq[*Series] {
 // because every pod of a workload may call every pod of another.
 func (t *Table) Merge(b rowset.Block) error {
 	for r := range Rows(b) {
-		s := t.find(r, func(k *Key) {
+		s := t.find(r, func(k *Key) bool {
 			if k.Served && k.PeerWorkload != "" {
 				k.Peer = netip.AddrPort{}
 			}
+			return true
 		})
 		for data := r.value(colCells).Bytes; len(data) > 0; {
 			c, rest, err := decodeCell(data)
@@ -153,43 +164,24 @@ func (t *Table) Blocks() iter.Seq[rowset.Block] {
 	}
 }
 
-// find returns the series of a row, whose key it first passes to adjust.
-func (t *Table) find(r *Row, adjust func(*Key)) *Series {
+// find returns the series of a row, whose key it first passes to adjust. That reports whether
+// the same series will do for later rows with the key.
+func (t *Table) find(r *Row, adjust func(*Key) bool) *Series {
 	t.identity = r.appendIdentity(t.identity[:0])
 	s := t.known[string(t.identity)]
 	if s == nil {
 		k := r.Key()
-		adjust(&k)
+		isFinal := adjust(&k)
 		s = t.series(k)
+		if !isFinal {
+			return s
+		}
 		if len(t.known) >= maxKnown {
 			clear(t.known)
 		}
 		t.known[string(t.identity)] = s
 	}
 	return s
-}
-
-// joinFlood changes a new key to that of a series into which other callers, or other values of a segment of its
-// path, were combined. That is far cheaper than to shrink again.
-func (t *Table) joinFlood(k *Key) {
-	pod := t.pods[podID{k.Namespace, k.Pod}]
-	join := func(wider Key) bool {
-		if s := pod[wider]; s == nil || !s.combined {
-			return false
-		}
-		*k = wider
-		return true
-	}
-	if pod[*k] != nil || (k.Served && k.Peer.IsValid() && join(k.coarser())) {
-		return
-	}
-	for wider, end := *k, len(k.Name); end > 0 && k.Name[0] == '/'; {
-		slash := strings.LastIndexByte(k.Name[:end], '/')
-		wider.Name, end = k.Name[:slash+1]+wildcard+k.Name[end:], slash
-		if join(wider) {
-			return
-		}
-	}
 }
 
 // series returns the series of k. The next call may combine it with others.
@@ -200,9 +192,13 @@ func (t *Table) series(k Key) *Series {
 		pod = make(map[Key]*Series)
 		t.pods[id] = pod
 	}
-	if pod[k] == nil && len(pod) >= MaxSeries {
+	if s := pod[k]; s != nil {
+		return s
+	}
+	if len(pod) >= MaxSeries {
 		t.shrink(pod)
 	}
+	t.notePath(&k)
 	return ensureSeries(pod, k)
 }
 
@@ -218,34 +214,10 @@ func ensureSeries(pod map[Key]*Series, k Key) *Series {
 // shrink frees a quarter of a pod's series.
 func (t *Table) shrink(pod map[Key]*Series) {
 	clear(t.known)
-	move := func(s *Series, to Key) {
-		if to != s.Key {
-			delete(pod, s.Key)
-			target := ensureSeries(pod, to)
-			target.merge(s.Cells, t.step)
-			target.combined = true
-		}
-	}
-	// pathOf tells the pod's own paths from those of each of its servers.
-	pathOf := func(k Key) Path[netip.AddrPort] {
-		if k.Served {
-			return Path[netip.AddrPort]{Protocol: k.Protocol, Name: k.Name}
-		}
-		return Path[netip.AddrPort]{k.Peer, k.Protocol, k.Name}
-	}
-	paths := make(map[Path[netip.AddrPort]]uint64)
-	for k, s := range pod {
-		paths[pathOf(k)] += s.total().Requests
-	}
-	patterns := LearnPatterns(paths)
-	for _, s := range slices.Collect(maps.Values(pod)) {
-		k := s.Key
-		k.Name = cmp.Or(patterns[pathOf(k)], k.Name)
-		move(s, k)
-	}
+	t.combinePaths(pod)
 	// Only a pod with a hundred containers could keep the loop going.
 	for range MaxSeries {
-		excess := len(pod) - MaxSeries*3/4
+		excess := len(pod) - shrunkSeries
 		if excess <= 0 {
 			return
 		}
@@ -256,8 +228,18 @@ func (t *Table) shrink(pod map[Key]*Series) {
 		slices.SortFunc(all, func(a, b *Series) int { return cmp.Compare(importance[a], importance[b]) })
 		// Series can be combined only if there are several to choose from.
 		for _, s := range all[:excess+MaxSeries/8] {
-			move(s, s.coarser())
+			t.move(pod, s, s.coarser())
 		}
+	}
+}
+
+// move adds the cells of s to the series with another key.
+func (t *Table) move(pod map[Key]*Series, s *Series, to Key) {
+	if to != s.Key {
+		delete(pod, s.Key)
+		target := ensureSeries(pod, to)
+		target.merge(s.Cells, t.step)
+		target.combined = true
 	}
 }
 
