@@ -50,7 +50,7 @@ func (f *fixture) testApplication(t *testing.T) {
 	developer.screenshot("workload-developer")
 
 	developer.click("#urgent form button")
-	developer.awaitText("#catch", "/upload/orders/*")
+	developer.awaitText("#catch", "/upload/orders/[^/]+")
 	developer.click("#catch button")
 	developer.awaitText("main", "No requests yet")
 	developer.follow("workloads/default/web")

@@ -71,7 +71,7 @@ func (o *FilterOptions) addRoutes(filter *client.HTTPFilter) error {
 				WithHint("give --route only paths, and name the methods with -X")
 		}
 		routeMethod = method
-		filter.Paths = append(filter.Paths, pathPattern(path))
+		filter.Paths = append(filter.Paths, PathPattern(path))
 	}
 	if routeMethod != "" {
 		filter.Methods = []string{routeMethod}
@@ -130,8 +130,8 @@ func splitRoute(route string) (method, path string) {
 	return "", route
 }
 
-// pathPattern converts a route to an element of [client.HTTPFilter.Paths].
-func pathPattern(path string) string {
+// PathPattern converts a route to an element of [client.HTTPFilter.Paths].
+func PathPattern(path string) string {
 	if start, ok := strings.CutSuffix(path, "/…"); ok { // "trivet top" has shortened it
 		path = start + "/*"
 	}

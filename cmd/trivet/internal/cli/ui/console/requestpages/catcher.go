@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"trivet/client"
+	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/internal/config"
 	"trivet/internal/errs"
-	"trivet/internal/lazyregexp"
 	"trivet/internal/output/render"
 	"trivet/local/requests/catch"
 	"trivet/local/requests/inspector"
@@ -64,9 +64,6 @@ func (s *catchState) Conditions() string {
 	return strings.TrimSuffix(s.Spec.Catch.String()+", "+s.Spec.Filter.String(), ", ")
 }
 
-// placeholder matches a collapsed ID in a route of the module requests.
-var placeholder = lazyregexp.New(`\{[^/{}]*\}`)
-
 // parseCatch reads the form that starts a catch.
 func parseCatch(r *console.Request) (spec catch.Spec, err error) {
 	form := r.PostForm
@@ -75,8 +72,8 @@ func parseCatch(r *console.Request) (spec catch.Spec, err error) {
 		spec.Ports = []string{port}
 	}
 	if route := form.Get("route"); strings.HasPrefix(route, "/") {
-		spec.Filter.Paths = []string{placeholder.ReplaceAllString(route, "*")}
 		spec.Masking.Routes = []string{route}
+		spec.Filter.Paths = []string{intercept.PathPattern(route)}
 	}
 	if method := form.Get("verb"); method != "" {
 		spec.Filter.Methods = []string{method}
