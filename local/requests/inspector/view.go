@@ -154,6 +154,8 @@ type Detail struct {
 	Masked bool
 	// Unreplayable is the reason that the request cannot be sent again, or empty.
 	Unreplayable string
+	// Routes has the values of --route by which the request was selected.
+	Routes []string
 	// Node runs the Pod, and NodeStart is Start on its clock. The history keeps neither.
 	Node      string
 	NodeStart time.Time
@@ -202,6 +204,7 @@ func describeWith(m masker, id string, e *capture.Exchange) Detail {
 		Wiretap:    e.Wiretap,
 		Query:      parsePairs(query),
 		Cluster:    e.Cluster,
+		Routes:     e.Masking.Routes,
 		exchange:   e,
 		Request:    describeMessage(e, &e.Request, r.maskedMessage),
 		Response:   describeMessage(e, &e.Response, r.response),

@@ -17,7 +17,23 @@ func formatRoute(d inspector.Detail) string {
 	if operations := parseGraphQL(d); operations != nil {
 		return formatOperations(operations)
 	}
+	if route, ok := findTypedRoute(d); ok {
+		return d.Method + " " + route
+	}
 	return string(httppath.AppendRoute([]byte(d.Method+" "), []byte(d.FullTarget), false))
+}
+
+// findTypedRoute returns the route that the user has caught d by. A template or a label that has come
+// from top thus keeps its name. A pattern with an asterisk stands for many routes.
+func findTypedRoute(d inspector.Detail) (string, bool) {
+	for _, typed := range d.Routes {
+		route := typed[max(strings.IndexByte(typed, '/'), 0):] // without the method
+		pattern, err := regexp.Compile(httppath.Regexp(route))
+		if err == nil && !strings.Contains(route, "*") && httppath.Match(pattern, httppath.AppendPath(nil, []byte(d.FullTarget))) {
+			return route, true
+		}
+	}
+	return "", false
 }
 
 // IsRead reports whether the protocol, the service or the user declares that a request changes nothing. Only

@@ -68,3 +68,15 @@ func TestRoutesAndReads(t *testing.T) {
 		}
 	}
 }
+
+func TestTypedRouteKeepsItsName(t *testing.T) {
+	for target, want := range map[string]string{
+		"/users/jane?tab=1": "GET /users/{name}", "/hooks/k3j9x0qzpw7a": "GET /hooks/{~b8da}", "/cart/7": "GET /cart/{id}",
+	} {
+		d := inspector.Detail{FullTarget: target, Routes: []string{"/cart/*", "GET /users/{name}", "/hooks/{~b8da}"}}
+		d.Method = "GET"
+		if got := formatRoute(d); got != want {
+			t.Errorf("formatRoute(%s) = %s, want %s", target, got, want)
+		}
+	}
+}
