@@ -23,7 +23,7 @@ var lossTexts = map[string]struct{ noun, format, hint string }{
 	"unread": {"request", "at least %s could not be read, because of lost packets or malformed HTTP", ""},
 	"unpaired": {
 		"request", "%s could not be checked, because responses on an older connection may belong to other requests",
-		"such a connection is read once it has been idle for a second, and a new one at once",
+		"its caller may send a request before the last one is answered; a new connection is always read",
 	},
 	"copy_dropped": {
 		"matching request", "%s could not be caught, because the node had no memory to spare or this client was unreachable or too slow",

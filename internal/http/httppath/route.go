@@ -3,6 +3,7 @@ package httppath
 import (
 	"bytes"
 	"hash/maphash"
+	"slices"
 
 	"trivet/internal/http/http1"
 	"trivet/internal/lazyregexp"
@@ -65,6 +66,11 @@ func (n *Namer) Append(dst []byte, r Request) (_ []byte, isFinal bool) {
 	isCut := r.Truncated && !bytes.ContainsAny(r.Target, "?#")
 	if template, ok := r.Templates.match(n.path, isCut); ok {
 		return append(dst, template...), true
+	}
+	if trimmed, hasSlash := bytes.CutSuffix(n.path, []byte("/")); hasSlash && len(trimmed) > 0 && !isCut {
+		if template, ok := r.Templates.match(trimmed, false); ok {
+			return append(append(dst, template...), '/'), true
+		}
 	}
 	if len(n.path) == 0 || (!isCut && isRPC(n.path)) {
 		return append(dst, n.path...), true
@@ -153,5 +159,8 @@ var rpcPath = lazyregexp.New(`^(/twirp)?/([a-z][a-z0-9_]*\.)+[A-Z]\w*/[A-Z]\w*$`
 
 func isRPC(path []byte) bool {
 	dot := bytes.IndexByte(path, '.')
-	return dot > 0 && len(path) <= MaxRPCPath && bytes.IndexByte(path[dot:], '/') > 0 && rpcPath.Match(path)
+	if dot <= 0 || len(path) > MaxRPCPath || bytes.IndexByte(path[dot:], '/') <= 0 || !rpcPath.Match(path) {
+		return false
+	}
+	return !slices.ContainsFunc(bytes.FieldsFunc(path, func(r rune) bool { return r == '.' || r == '/' }), isJumbled)
 }

@@ -179,3 +179,16 @@ func FuzzRoute(f *testing.F) {
 		}
 	})
 }
+
+func TestRoutesThatEndInNumbersStayApart(t *testing.T) {
+	var n Namer
+	if a, b := n.name("/tax/form1040"), n.name("/tax/form1099"); a == b {
+		t.Errorf("two routes are both named %s", a)
+	}
+}
+
+func TestTokenInShapeOfRPCIsNotShown(t *testing.T) {
+	if got := new(Namer).name("/v1.k3j9x0qzpw7a8d2m.Xk9f2LmQ7pZr4TvB/Download"); strings.Contains(got, "k3j9") {
+		t.Errorf("the route is %s", got)
+	}
+}

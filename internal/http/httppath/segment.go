@@ -66,13 +66,11 @@ func (s segment) cutNumber() segment {
 	if countDigits(s.value[len(words):]) <= maxNameDigits {
 		return s
 	}
-	// Digits that follow letters at once may be the end of a token.
 	number := len(words) + bytes.IndexAny(s.value[len(words):], "0123456789")
-	isApart := number > len(words)
-	switch {
-	case !isApart && len(words) <= maxAbbreviation:
-		s.kind = identifier
-	case (isApart || !bytes.ContainsAny(words, separators)) && classify(words) == name:
+	switch isApart := number > len(words); {
+	case !isApart:
+		s.kind = token // only recurrence tells the route form1099 from the ID user1099
+	case classify(words) == name:
 		s.before, s.value, s.kind = s.value[:number], s.value[number:], identifier
 	}
 	return s

@@ -20,6 +20,7 @@ func TestTemplates(t *testing.T) {
 		"/users/me":             "/users/me",
 		"/users/me/posts":       "/users/{name}/posts",
 		"/users/jane.json":      "/users/{name}.json",
+		"/users/jane/posts/":    "/users/{name}/posts/",
 		"/users/":               "/users/",
 		"/users/jane/likes/1":   "/users/jane/likes/{id}",
 		"/files/":               "/files/{path...}",

@@ -178,9 +178,6 @@ func (m *Mirror) Abandon() {
 func (m *Mirror) End(output, reset bool, at time.Time) {
 	c := &m.conn
 	m.now, m.callerLeft = at, m.callerLeft || !output
-	if !output && c.protocol == version1 && c.isIdle() && !c.closing {
-		m.paused = true
-	}
 	if !output && !reset {
 		return // the server may still answer
 	}

@@ -52,7 +52,7 @@ func (p *pairing) Pairing() Pairing { return p.state }
 func (p *pairing) Answered() int { return p.answered }
 
 // HasPaused reports whether an [Unproven] connection has been idle after a response, for much longer than its
-// responses take, or whether its caller has ended it there. A response that was owed would usually have come.
+// responses take. A response that was owed would usually have come.
 func (p *pairing) HasPaused() bool { return p.paused }
 
 // Vouch ends [Unproven] on the caller's own evidence that the connection does not pipeline.

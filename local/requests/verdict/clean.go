@@ -58,7 +58,7 @@ func (c cleaner) removeCacheBusters(path, link string) string {
 	file, query, _ := strings.Cut(link, "?")
 	var kept []string
 	for parameter := range strings.SplitSeq(query, "&") {
-		if cacheBuster.MatchString(parameter) {
+		if cacheBuster.MatchString(parameter) && looksGenerated(parameter) {
 			c.aside.add(cmp.Or(path, wholeBody), ruleCacheBuster, parameter)
 		} else {
 			kept = append(kept, parameter)

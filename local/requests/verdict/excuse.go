@@ -24,7 +24,7 @@ const (
 	ruleClock       Rule = "a time that has moved with the clock"
 	ruleRandom      Rule = "it looks random, and is new in each of your build's responses"
 	ruleCounter     Rule = "it rises with each request, and its name or the recordings suggest a counter"
-	ruleSigned      Rule = "a signed token, or one against forgery"
+	ruleSigned      Rule = "a signed token with the same content, or one against forgery"
 	ruleRandomWrite Rule = "it looks random, and a write is not repeated to see whether it varies"
 )
 
@@ -86,11 +86,6 @@ var (
 	// break, or cases in turn.
 	randomPart = lazyregexp.New(`[a-zA-Z]\d+[a-zA-Z]|\d[a-su-zA-SU-Z]+\d|\d[a-zA-Z]{2,}\d|\d{15}|[a-z]{20}|[A-Z]{20}|` +
 		`[a-z][A-Z]{2}[a-z]|[A-Z][a-z][A-Z][a-z]?[A-Z]`)
-	// signedToken matches a JSON Web Token, or another value with a signature after a dot or a colon. It has a time
-	// in seconds, so it stands still while a request is repeated.
-	signedToken = lazyregexp.New(`eyJ[\w-]+\.[\w-]+\.|[.:][\w-]{5,}[.:][\w-]{27,}$`)
-	// forgeryName matches the names of tokens against forgery, which may last as long as a process or a session.
-	forgeryName = lazyregexp.New(`(?i)csrf|xsrf|authenticity|verificationtoken|wpnonce`)
 	// durationName matches the end of a text that names a duration.
 	durationName = lazyregexp.New(`(?i)(took|elapsed|duration|latency|(up|run|response|process(ing)?|query)[_-]?time)[\w-]*\W*(value\W*)?$`)
 	// counterName is its counterpart for a number that counts requests.
@@ -98,6 +93,11 @@ var (
 	// duration matches a number with an optional unit of time.
 	duration = lazyregexp.New(`^\d+(\.\d+)?([eE]-?\d+)?([mµun]?s)?\.?$`)
 )
+
+// looksGenerated tells an ID, a version or a time from a word such as "undefined".
+func looksGenerated(value string) bool {
+	return strings.ContainsAny(value, "0123456789") || randomPart.MatchString(value)
+}
 
 // areRandom reports whether two words look like the results of one generator.
 func areRandom(a, b string) bool {
@@ -109,15 +109,6 @@ func areRandom(a, b string) bool {
 	isFirstRandom, isSecondRandom := randomPart.MatchString(a[start:]), randomPart.MatchString(b[start:])
 	// One token in some hundred looks like a word by chance.
 	return (isFirstRandom && isSecondRandom) || (len(a) == len(b) && (isFirstRandom || isSecondRandom))
-}
-
-// findSignedRule returns ruleSigned if a finding in a masked value is between two such tokens, or else "".
-func findSignedRule(f finding) Rule {
-	areSigned := signedToken.MatchString(f.was) && signedToken.MatchString(f.now)
-	if areSigned || (areRandom(f.was, f.now) && forgeryName.MatchString(f.Field+" "+f.claim.anchor+" "+f.context)) {
-		return ruleSigned
-	}
-	return ""
 }
 
 // areDurations reports whether a finding is between two numbers that are named like durations.

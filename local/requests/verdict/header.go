@@ -57,7 +57,7 @@ func (c cleaner) cleanHeader(d inspector.Detail, isLive bool) map[string]any {
 		case framingHeader.MatchString(name) && !isSize:
 		case serverHeader.MatchString(name), name == "content-encoding":
 			c.aside.add(field, ruleServer, value)
-		case rule != "":
+		case rule != "" && looksGenerated(value):
 			c.aside.add(field, rule, value)
 			header[name] = anyValue
 		case name == setCookie:

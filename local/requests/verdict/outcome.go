@@ -100,10 +100,23 @@ func explainOutcome(d inspector.Detail) string {
 }
 
 var (
-	loginRoute    = lazyregexp.New(`(?i)\b((log|sign)[-_]?(in|on)|auth|authorize|oauth2?|sso|sessions?/new)\b`)
+	loginRoute = lazyregexp.New(`(?i)\b((log|sign)[-_]?(in|on)|auth|authorize|oauth2?|sso|sessions?/new|` +
+		`anmeld(en|ung)|einloggen|inloggen|connexion|se-connecter|iniciar-sesion|accedi|entrar|logowanie)\b`)
+	// pageTarget matches where a form or a refresh leads.
+	pageTarget    = lazyregexp.New(`(?i)<form[^>]+action=["']?([^"'\s>]+)|<meta[^>]+content=["']\d+; *url=([^"'>]+)`)
 	passwordRoute = lazyregexp.New(`(?i)passw|regist|sign[-_]?up`)
 	passwordInput = lazyregexp.New(`(?i)^<input[^>]+type=["']?password`)
 )
+
+// leadsToLogin reports whether a page's only form, or its refresh, leads to a login.
+func leadsToLogin(m inspector.Message) bool {
+	const maxPageBytes = 64 << 10 // a page with content of its own is larger, and slow to search
+	if len(m.Content) > maxPageBytes || !strings.Contains(m.Header.Get("content-type"), "html") {
+		return false
+	}
+	targets := pageTarget.FindAllStringSubmatch(m.Content, 2)
+	return len(targets) == 1 && loginRoute.MatchString(targets[0][1]+targets[0][2])
+}
 
 // hasPasswordInput reports whether a page has a field for a password. It is far quicker than a search by passwordInput alone.
 func hasPasswordInput(page string) bool {
@@ -123,14 +136,14 @@ func hasPasswordInput(page string) bool {
 	return false
 }
 
-// HasLostLogin reports whether now denies the request or leads to a form for a password, and recorded did not do the same.
+// HasLostLogin reports whether now denies the request or leads to a page for logging in, and recorded did not do the same.
 func HasLostLogin(recorded, now inspector.Detail) bool {
 	sign := findLoginSign(now)
 	return sign != "" && sign != findLoginSign(recorded)
 }
 
 // formSign is the result of [findLoginSign] for a page.
-const formSign = "a form for a password"
+const formSign = "a page for logging in"
 
 // findLoginSign returns the way in which d asks for a login, or "".
 func findLoginSign(d inspector.Detail) string {
@@ -140,7 +153,7 @@ func findLoginSign(d inspector.Detail) string {
 		return status
 	case redirect != "" && loginRoute.MatchString(redirect):
 		return "redirect"
-	case !hasPasswordInput(d.Response.Content):
+	case !hasPasswordInput(d.Response.Content) && !leadsToLogin(d.Response):
 		return ""
 	}
 	// The form is the right answer to a request for it, and on a page for somebody who is logged in.

@@ -125,8 +125,8 @@ func (p *Report) excuseSkip(r *inspector.Request, choseHost, hostAnswers bool) s
 		return "a browser asks for this file by itself"
 	case isForOtherHost && choseHost:
 		return "--site names another host"
-	case isForOtherHost && !hostAnswers && findSite(r.Host) != findSite(p.rules.Host):
-		return "another site that never answered, as if the browser had blocked it"
+	case r.Asset && isForOtherHost && !hostAnswers && findSite(r.Host) != findSite(p.rules.Host):
+		return "a file of another site that never answered, as if the browser had blocked it"
 	}
 	return ""
 }

@@ -173,11 +173,22 @@ func (t *trial) newView(old inspector.Detail, answers []inspector.Detail, isReve
 // findDifferences returns the findings in which the old answer lacks what the build's answers have in common.
 func (v *view) findDifferences() []finding {
 	if len(v.docs) == 1 {
-		return v.compareWithAll(v.docs[0], []document{v.old, v.old}, v.excuseSteady).findings
+		return v.compareOnlyAnswer()
 	}
 	c := v.compareWithAll(v.old, v.docs, func(f finding) bool { return v.excuseSteady(f.reverse()) })
 	v.isBlind = c.blind
 	return render.Map(c.findings, finding.reverse)
+}
+
+// compareOnlyAnswer is findDifferences for one answer. A write is not repeated, so only its twins can show what varies.
+func (v *view) compareOnlyAnswer() []finding {
+	olds := []document{v.old, v.old}
+	if v.answers == nil && v.baseline == nil {
+		olds = append(olds, v.listTwins()...)
+	}
+	c := v.compareWithAll(v.docs[0], olds, v.excuseSteady)
+	maps.Copy(v.loose, c.loose)
+	return c.findings
 }
 
 // findUnexplained returns the findings in which one of the build's several answers differs from the old one, although

@@ -26,10 +26,15 @@ func formatRoute(d inspector.Detail) string {
 // findTypedRoute returns the route that the user has caught d by. A template or a label that has come
 // from top thus keeps its name. A pattern with an asterisk stands for many routes.
 func findTypedRoute(d inspector.Detail) (string, bool) {
+	path := httppath.AppendPath(nil, []byte(d.FullTarget))
 	for _, typed := range d.Routes {
 		route := typed[max(strings.IndexByte(typed, '/'), 0):] // without the method
 		pattern, err := regexp.Compile(httppath.Regexp(route))
-		if err == nil && !strings.Contains(route, "*") && httppath.Match(pattern, httppath.AppendPath(nil, []byte(d.FullTarget))) {
+		if err != nil || strings.Contains(route, "*") {
+			continue
+		}
+		// A masked token no longer has its label.
+		if httppath.Match(pattern, path) || (inspector.HasPlaceholder(string(path)) && pattern.Match(path)) {
 			return route, true
 		}
 	}

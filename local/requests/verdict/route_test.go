@@ -72,6 +72,7 @@ func TestRoutesAndReads(t *testing.T) {
 func TestTypedRouteKeepsItsName(t *testing.T) {
 	for target, want := range map[string]string{
 		"/users/jane?tab=1": "GET /users/{name}", "/hooks/k3j9x0qzpw7a": "GET /hooks/{~b8da}", "/cart/7": "GET /cart/{id}",
+		"/hooks/*masked-1*": "GET /hooks/{~b8da}",
 	} {
 		d := inspector.Detail{FullTarget: target, Routes: []string{"/cart/*", "GET /users/{name}", "/hooks/{~b8da}"}}
 		d.Method = "GET"

@@ -39,7 +39,7 @@ func (v *view) findSteadyRule(f finding) Rule {
 	switch {
 	case v.elapsed.explains(f):
 		return ruleClock
-	case v.isRevealed && findSignedRule(f) != "":
+	case v.isRevealed && v.isRenewedToken(f):
 		return ruleSigned
 	case isWrite && (v.isRevealed || isExpectedToVary(f.Field)) && v.isFresh(f):
 		return ruleRandomWrite
@@ -54,12 +54,19 @@ func (v *view) findVaryingRule(f finding) Rule {
 		return rule
 	case v.isFresh(f):
 		return ruleRandom
-	case areDurations(f):
+	case areDurations(f) && !v.wasConstant(f):
 		return ruleTiming
 	case v.isCounter(f):
 		return ruleCounter
 	}
 	return ""
+}
+
+// wasConstant reports whether the twins show that the number of a finding is no measurement. A small one often
+// repeats by chance.
+func (v *view) wasConstant(f finding) bool {
+	const minTwins, minDigits = 2, 2
+	return len(v.twins) >= minTwins && len(f.was) >= minDigits
 }
 
 // isFresh reports whether the old word of a finding looks as if it was made for that one response.

@@ -84,12 +84,13 @@ func (h *half) findRunEnd() seqnum.Value {
 }
 
 // choose returns the held segment that has the receiver's next bytes or FIN, and where to stop taking from it.
-// The receiver has everything before limit. The segment is nil if what it has up to there is not known.
+// The receiver has everything before limit. A segment that it has taken a part of counts whole, because readers
+// rely on the sender's boundaries. The segment is nil if what the receiver has is not known.
 func (h *half) choose(limit seqnum.Value) (_ *packet, end seqnum.Value) {
 	begun := h.listAtNext()
-	end = limit
+	end = h.next.Add(maxWindow)
 	if len(begun) < len(h.held) {
-		end = earlier(end, h.held[len(begun)].seq)
+		end = h.held[len(begun)].seq
 	}
 	copies := make([]*packet, 0, 2)
 	for i := range begun {
@@ -99,14 +100,14 @@ func (h *half) choose(limit seqnum.Value) (_ *packet, end seqnum.Value) {
 		}
 	}
 	if len(copies) == 0 {
-		return h.findFIN(begun, limit), end
+		return h.findFIN(begun, limit), earlier(end, limit)
 	}
 	// The receiver has discarded all but one of the copies that differ. A checksum is the only cause that they show.
 	if !haveSameBytes(copies, h.next, end) {
 		copies = slices.DeleteFunc(copies, func(p *packet) bool { return !p.isIntact() })
 	}
 	if len(copies) == 0 || !haveSameBytes(copies, h.next, end) {
-		return nil, end
+		return nil, earlier(end, limit)
 	}
 	return slices.MinFunc(copies, func(a, b *packet) int { return a.time.Compare(b.time) }), end
 }

@@ -82,6 +82,7 @@ func TestTable(t *testing.T) {
 		},
 		"late copy from before the capture":   {[]packet{in(ack, 10, 50, "ab"), out(rst, 50, 0, "")}, nil},
 		"late copy of an answered request":    {[]packet{in(ack, 10, 50, "ab"), out(ack, 51, 12, "")}, nil},
+		"acknowledged in parts":               {open(in(ack, 10, 50, "ab"), out(ack, 50, 11, ""), in(ack, 11, 50, "b"), out(ack, 50, 12, "x")), []string{accept, request, response}},
 		"late SYN":                            {open(in(syn, 999, 0, ""), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")), []string{accept, request, response}},
 		"never acknowledged":                  {open(in(ack, 10, 50, "ab"), out(ack, 50, 10, "")), nil},
 		"damaged copy comes first":            {open(damaged(in(ack, 10, 50, "aX")), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")), []string{accept, request, response}},

@@ -245,13 +245,13 @@ func TestPauseProvesNoPairing(t *testing.T) {
 		play   func(testConn)
 		caught int
 	}{
-		"both responses come":     {play: func(c testConn) { c.in(get).out(emptyFail).out(emptyOK).f.pass(pause) }},
-		"caller spoke last":       {last: sniff.Caller, play: failThenPause},
-		"caller claims to wait":   {last: sniff.Caller, play: func(c testConn) { c.in(curl).out(emptyFail).f.pass(pause) }},
-		"counts show a request":   {before: sockdiag.Socket{SegmentsIn: 2, SegmentsOut: 1}, play: failThenPause},
-		"server closes":           {play: func(c testConn) { c.in(get).out(closing).end(sniff.Output, false) }},
-		"caller is told to close": {last: sniff.Server, play: func(c testConn) { c.in(get).out(closing).end(sniff.Input, false) }},
-		"end of an upload":        {play: func(c testConn) { failThenPause(c.in("end of a body")) }},
+		"both responses come":    {play: func(c testConn) { c.in(get).out(emptyFail).out(emptyOK).f.pass(pause) }},
+		"caller spoke last":      {last: sniff.Caller, play: failThenPause},
+		"caller claims to wait":  {last: sniff.Caller, play: func(c testConn) { c.in(curl).out(emptyFail).f.pass(pause) }},
+		"counts show a request":  {before: sockdiag.Socket{SegmentsIn: 2, SegmentsOut: 1}, play: failThenPause},
+		"server closes":          {play: func(c testConn) { c.in(get).out(closing).end(sniff.Output, false) }},
+		"known client pipelines": {last: sniff.Server, play: func(c testConn) { c.in(curl).out(emptyFail).out(emptyOK) }},
+		"end of an upload":       {play: func(c testConn) { failThenPause(c.in("end of a body")) }},
 		"request waits unread": {last: sniff.Server, before: sockdiag.Socket{Queued: 9}, play: func(c testConn) {
 			c.in(get).f.pass(time.Second)
 			c.f.socket.Queued = 0
@@ -261,6 +261,7 @@ func TestPauseProvesNoPairing(t *testing.T) {
 		"at rest":                 {last: sniff.Server, before: sockdiag.Socket{SegmentsIn: 4, SegmentsOut: 1}, play: failThenPause, caught: 1},
 		"at rest, known client":   {last: sniff.Server, play: func(c testConn) { c.in(curl).out(emptyFail) }, caught: 1},
 		"at rest, caller is done": {last: sniff.Server, play: func(c testConn) { c.in(get).out(emptyFail).end(sniff.Input, false) }, caught: 1},
+		"at rest, server closes":  {last: sniff.Server, play: func(c testConn) { c.in(get).out(closing).end(sniff.Output, false) }, caught: 1},
 		"known client closes":     {play: func(c testConn) { c.in(curl).out(closing).end(sniff.Output, false) }, caught: 1},
 		"earlier response ends":   {last: sniff.Caller, play: func(c testConn) { failThenPause(c.out(emptyOK)) }, caught: 1},
 	} {

@@ -130,9 +130,7 @@ func (x *exchange) selectTaps() {
 	if c.mayProbe || isUnproven || slices.ContainsFunc(candidates, func(t *Tap) bool { return t.Filter != nil }) {
 		x.parseHead(&r.request)
 	}
-	if isUnproven {
-		c.noteRequest(&r.request)
-	}
+	c.callerWaits = isUnproven && cannotPipeline(&r.request)
 	if c.mayProbe && r.cfg.Probes.IsProbeRequest(&r.request, c.Caller, c.Server) {
 		candidates = nil
 	}

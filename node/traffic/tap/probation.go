@@ -16,9 +16,10 @@ import (
 // Its matches are held back until its socket and its requests give evidence that it does not. There are three ways:
 //
 //   - The server had spoken last when the catch began, and the requests come from a client that cannot pipeline.
-//   - The connection pauses after a response, and one of those two things is true, or the socket's counts of
-//     segments, which cover its whole life, leave no room for a second request. Unless the client is such a one,
-//     its first request must not have waited unread.
+//     A few samples later, no surplus response has come.
+//   - The connection pauses or ends after a response, and one of those two things is true. For a pause, it is also
+//     enough that the socket's counts of segments, which cover its whole life, leave no room for a second request.
+//     Unless the client is such a one, its first request must not have waited unread.
 //   - Most samples of the socket show that the server has no unread input, and either the counts or the
 //     client speak against a second request. This is for connections that never pause.
 //
@@ -30,6 +31,8 @@ const (
 	suspectCost, minScore = 4, -20
 	// A connection passes at passScore if that spans minAnswers exchanges, and otherwise at streamScore.
 	passScore, minAnswers, streamScore = 10, 3, 100
+	// restScore is enough for a connection that was at rest, if its client cannot pipeline.
+	restScore = 3
 	// maxDepth is the most requests that a caller is taken to have in flight. A larger difference between
 	// the counts of segments comes from the sizes of the messages.
 	maxDepth = 16
@@ -41,7 +44,7 @@ const (
 
 // waitingAgents are the starts of the User-Agent fields of clients that cannot pipeline.
 var waitingAgents = []string{
-	"Mozilla/", "curl/", "Go-http-client/", "Java/", "Java-http-client/", "Apache-HttpClient/", "okhttp/", "axios/", "node-fetch",
+	"Mozilla/", "curl/", "Go-http-client/", "Java/", "Java-http-client/", "Apache-HttpClient/", "okhttp/", "axios/", "node",
 	"python-requests/", "python-httpx/", "python-urllib3/", "Python/", "Ruby", "Faraday", "GuzzleHttp/",
 }
 
@@ -78,6 +81,8 @@ type probation struct {
 	callerWaits bool
 	// wasAtRest is set if the server had spoken last when the catch began, and the caller has spoken next.
 	wasAtRest bool
+	// hasGap is set once bytes have been missed. The counts of segments then include messages of unknown sizes.
+	hasGap bool
 	// firstUnread counts the samples that have found unread input before the first response.
 	firstUnread int
 	// unpaired is set from the first exchange that is given up until the pairing is certain.
@@ -95,19 +100,12 @@ func (c *conn) noteAnswer() {
 	c.unsure++
 }
 
-// noteRequest is called for each request while the pairing is unproven.
-func (c *conn) noteRequest(req *http1.Request) {
-	c.callerWaits = cannotPipeline(req)
-	if c.callerWaits && c.wasAtRest {
-		c.mirror.Vouch()
-	}
-}
-
 // noteGap forgets the evidence that rests on having seen every byte.
 func (c *conn) noteGap() {
 	c.LastSpeaker = sniff.UnknownSpeaker
 	c.wasAtRest = false
 	c.first = nil
+	c.hasGap = true
 }
 
 func (c *conn) needsSample() bool {
@@ -128,7 +126,7 @@ func (c *conn) sample() {
 		c.first = &now
 	}
 	owed := now.countOwed(*c.first)
-	if c.mirror.HasPaused() && c.trustsPause(owed < 1 || owed > maxDepth) {
+	if c.mirror.HasPaused() && c.trustsPause(owed < 1 || owed > maxDepth || c.hasGap) {
 		c.mirror.Vouch()
 	}
 	switch {
@@ -137,7 +135,8 @@ func (c *conn) sample() {
 	case s.Queued > 0 || now.answered-c.first.answered >= minAnswers:
 		c.score = max(c.score-suspectCost, minScore)
 	}
-	if c.score >= streamScore || (c.score >= passScore && c.mirror.Answered() >= minAnswers) {
+	hasSettled := c.callerWaits && c.wasAtRest && c.score >= restScore
+	if hasSettled || c.score >= streamScore || (c.score >= passScore && c.mirror.Answered() >= minAnswers) {
 		c.mirror.Vouch()
 	}
 }
@@ -150,7 +149,7 @@ func (c *conn) trustsPause(isBalanced bool) bool {
 
 // weighEnd makes the last decision about a connection that has ended, and so has no socket to sample.
 func (c *conn) weighEnd() {
-	if c.callerWaits || (c.mirror.HasPaused() && c.trustsPause(false)) {
+	if c.trustsPause(false) {
 		c.mirror.Vouch()
 	}
 }
