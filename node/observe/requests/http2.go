@@ -53,7 +53,7 @@ func isRequestBlock(block []byte) bool {
 // headers holds the fields of a header block that the decoder uses.
 type headers struct {
 	method, path, status, contentType, grpcStatus string
-	authority, traceID                            string
+	authority, traceID, contentLength             string
 	// incomplete is set if a field is unknown, and proxied if a proxy has added one.
 	incomplete, proxied bool
 	// unnamed is the value of the previous field, if only its name is unknown. unnamedStatus is such
@@ -82,6 +82,8 @@ func (h *headers) add(f hpack.HeaderField) {
 		h.status = f.Value
 	case "content-type":
 		h.contentType = f.Value
+	case "content-length":
+		h.contentLength = f.Value
 	case "grpc-status":
 		h.grpcStatus = f.Value
 	case "traceparent", "x-b3-traceid", "b3":
@@ -358,6 +360,9 @@ func (d *http2Decoder) respond(x *exchange, h *headers, last bool) {
 	}
 	first := x.wait != streaming
 	x.wait = streaming
+	if first {
+		x.count = parseLength(h.contentLength)
+	}
 	// Only gRPC has trailers in practice. A call that fails at once has them in its only block.
 	unknownTrailers := h.incomplete && last && (!first || (d.hasGRPC && status == 200 && h.contentType == ""))
 	if x.step == streamMaybeGRPC && (unknownTrailers || h.grpcStatus != "" || isGRPCType(h.contentType)) {
@@ -368,6 +373,23 @@ func (d *http2Decoder) respond(x *exchange, h *headers, last bool) {
 		h.grpcStatus = h.unnamedStatus
 	}
 	setStreamStatus(x, h, status, last)
+}
+
+// parseLength returns the bytes of a body that a Content-Length announces, or else the largest number.
+func parseLength(value string) int {
+	if value == "" { // an error would allocate
+		return math.MaxInt
+	}
+	length, _ := strconv.Atoi(value) // a malformed one promises nothing
+	return length
+}
+
+// noteCutOff notes that a stream has stopped without its last frame. A client that has all of the announced
+// body need not wait for that.
+func noteCutOff(x *exchange) {
+	if x.count > 0 {
+		x.missEnd()
+	}
 }
 
 // setStreamStatus sets the status and the outcome of x from a block of headers, which ends the stream if
@@ -410,6 +432,9 @@ func (d *http2Decoder) advance(x *exchange, dir direction, f *h2.Frame, now time
 		return
 	}
 	x.ResponseBytes += uint64(f.Size)
+	if f.Type == http2.FrameData {
+		x.count -= f.Length // the rest of the body
+	}
 	if last {
 		d.conn.setEnd(&x.Request, now)
 		d.conn.tracker.report(x, now)
@@ -426,7 +451,7 @@ func (d *http2Decoder) reset(x *exchange, dir direction, code http2.ErrCode, now
 	switch {
 	case benign && x.wait == streaming:
 		if dir == toClient {
-			x.missEnd()
+			noteCutOff(x)
 		}
 		d.conn.tracker.report(x, now)
 	case dir == toServer && x.wait != streaming:
@@ -452,7 +477,7 @@ func (d *http2Decoder) waiting(since time.Duration, visit func(*exchange)) {
 func (d *http2Decoder) close(now time.Duration) {
 	for _, x := range d.streams {
 		if x.wait == streaming {
-			x.missEnd()
+			noteCutOff(x)
 			d.conn.tracker.report(x, now)
 		} else {
 			d.conn.tracker.reportUnanswered(x, now)

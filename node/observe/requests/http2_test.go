@@ -82,6 +82,16 @@ func TestHTTP2Streams(t *testing.T) {
 	})
 }
 
+func TestHTTP2CutOff(t *testing.T) {
+	for body, want := range map[string]string{"abcd": "ok 200", "ab": "unknown 200"} {
+		tr, client, server := newTrace(t, Client), newHTTP2Peer(), newHTTP2Peer()
+		tr.request(http2.ClientPreface + client.get(1, "/download"))
+		tr.response(server.headers(1, false, ":status=200", "content-length=4") + server.take(server.WriteData(1, false, []byte(body))))
+		tr.end()
+		tr.want("http2 GET /download -> " + want)
+	}
+}
+
 func TestHTTP2GoAway(t *testing.T) {
 	bothSides(t, func(_ *testing.T, tr *trace) {
 		client, server := newHTTP2Peer(), newHTTP2Peer()

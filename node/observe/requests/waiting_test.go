@@ -20,7 +20,7 @@ func TestQueued(t *testing.T) {
 		"http GET /a -> ok 200":          {get("/a"), reply("200")},
 		"http2 GET /a -> ok 200":         {http2.ClientPreface + client.get(1, "/a"), server.headers(1, true, ":status=200")},
 		"postgres SELECT SELECT ? -> ok": {pg(t, &pgproto3.Query{String: "SELECT 1"}), pg(t, &pgproto3.ReadyForQuery{TxStatus: 'I'})},
-		"unknown -> unknown":                  {"get key\r\n", "END\r\n"},
+		"unknown -> unknown":             {"get key\r\n", "END\r\n"},
 	} {
 		bothSides(t, func(t *testing.T, tr *trace) {
 			start := tr.event.Time + time.Millisecond

@@ -66,6 +66,9 @@ var listed = [...]float64{0, 0, 1, 2, 5, 9, 11, 14, 16}
 // So less than one in 2ⁿ random words has n bits. The word must consist of ASCII letters, whose case is ignored.
 func Evidence(word []byte) float64 {
 	evidence := weighSimple(word)
+	if evidence < Sure && extendsTerm(word) {
+		return Sure
+	}
 	isLikely := evidence >= MinListed && evidence < Sure
 	if !isLikely || len(word) < minCompound || len(word) > maxCompound {
 		return evidence
@@ -76,6 +79,20 @@ func Evidence(word []byte) float64 {
 		}
 	}
 	return evidence
+}
+
+// extendsTerm reports whether word is a term followed by another word, as getuser and pdfexport are.
+func extendsTerm(word []byte) bool {
+	const minPart, maxTerm, maxWord = 3, 4, 10 // a longer word has enough evidence without this
+	if len(word) > maxWord {
+		return false
+	}
+	for i := minPart; i <= min(maxTerm, len(word)-minPart); i++ {
+		if rest := word[i:]; isTerm(word[:i]) && (isTerm(rest) || (len(rest) > minPart && weighSimple(rest) >= listed[len(rest)])) {
+			return true
+		}
+	}
+	return false
 }
 
 // weighSimple is Evidence without regard for compounds.
