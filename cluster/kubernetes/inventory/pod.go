@@ -31,6 +31,17 @@ var staticPodUID = lazyregexp.New(`^[0-9a-f]{32}$`)
 // defaultContainerAnnotation names the container that kubectl chooses.
 const defaultContainerAnnotation = "kubectl.kubernetes.io/default-container"
 
+// readTrafficAnnotations reads what a pod declares about its ports and routes.
+func (o *object) readTrafficAnnotations(p *corev1.Pod) {
+	if p.Annotations[routedPortsAnnotation] != "" {
+		ports, _ := parseRoutedPorts(p)
+		o.routed = len(ports) > 0 && p.Spec.NodeName != ""
+	}
+	if annotation := p.Annotations[routesAnnotation]; annotation != "" {
+		o.declaredRoutes, o.status.RoutesProblem = parseRoutes(annotation)
+	}
+}
+
 func (o *object) setPod(p *corev1.Pod) {
 	created, running := sets.New[string](), make(map[string]string)
 	for _, s := range slices.Concat(p.Status.ContainerStatuses, p.Status.InitContainerStatuses) {
@@ -52,13 +63,7 @@ func (o *object) setPod(p *corev1.Pod) {
 		RuntimeClass: ptr.Deref(p.Spec.RuntimeClassName, ""),
 	}
 	o.state, o.defaultContainer = stateOf(isReady(o), false), p.Annotations[defaultContainerAnnotation]
-	if p.Annotations[routedPortsAnnotation] != "" {
-		ports, _ := parseRoutedPorts(p)
-		o.routed = len(ports) > 0 && p.Spec.NodeName != ""
-	}
-	if annotation := p.Annotations[routesAnnotation]; annotation != "" {
-		o.declaredRoutes, o.status.RoutesProblem = parseRoutes(annotation)
-	}
+	o.readTrafficAnnotations(p)
 	o.privileged = p.Spec.HostPID || slices.ContainsFunc(p.Spec.Containers, func(c corev1.Container) bool {
 		return c.SecurityContext != nil && ptr.Deref(c.SecurityContext.Privileged, false)
 	})

@@ -80,21 +80,45 @@ func TestTable(t *testing.T) {
 				in(ack, 10, 50, "ab"), out(ack, 52, 13, ""), in(ack, 10, 50, "ab"), out(rst, 50, 0, "")),
 			[]string{accept, request, response, "<end reset=false", ">end reset=false", "close"},
 		},
-		"late copy from before the capture":   {[]packet{in(ack, 10, 50, "ab"), out(rst, 50, 0, "")}, nil},
-		"late copy of an answered request":    {[]packet{in(ack, 10, 50, "ab"), out(ack, 51, 12, "")}, nil},
-		"acknowledged in parts":               {open(in(ack, 10, 50, "ab"), out(ack, 50, 11, ""), in(ack, 11, 50, "b"), out(ack, 50, 12, "x")), []string{accept, request, response}},
-		"late SYN":                            {open(in(syn, 999, 0, ""), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")), []string{accept, request, response}},
-		"never acknowledged":                  {open(in(ack, 10, 50, "ab"), out(ack, 50, 10, "")), nil},
-		"damaged copy comes first":            {open(damaged(in(ack, 10, 50, "aX")), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")), []string{accept, request, response}},
-		"damaged copy comes last":             {open(in(ack, 10, 50, "ab"), damaged(in(ack, 10, 50, "aX")), out(ack, 50, 12, "x")), []string{accept, request, response}},
-		"copies differ without a cause":       {open(in(ack, 10, 50, "aX"), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")), []string{accept, ">gap 2", response}},
-		"discarded FIN":                       {open(in(ack|fin, 10, 50, ""), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")), []string{accept, request, response}},
-		"acknowledgment of what was not sent": {open(in(ack, 10, 50, "ab"), in(ack, 12, 900, ""), out(ack, 50, 12, "x")), []string{accept, request, response}},
+		"late copy from before the capture": {[]packet{in(ack, 10, 50, "ab"), out(rst, 50, 0, "")}, nil},
+		"late copy of an answered request":  {[]packet{in(ack, 10, 50, "ab"), out(ack, 51, 12, "")}, nil},
+		"acknowledged in parts": {
+			open(in(ack, 10, 50, "ab"), out(ack, 50, 11, ""), in(ack, 11, 50, "b"), out(ack, 50, 12, "x")),
+			[]string{accept, request, response},
+		},
+		"late SYN": {
+			open(in(syn, 999, 0, ""), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")),
+			[]string{accept, request, response},
+		},
+		"never acknowledged": {open(in(ack, 10, 50, "ab"), out(ack, 50, 10, "")), nil},
+		"damaged copy comes first": {
+			open(damaged(in(ack, 10, 50, "aX")), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")),
+			[]string{accept, request, response},
+		},
+		"damaged copy comes last": {
+			open(in(ack, 10, 50, "ab"), damaged(in(ack, 10, 50, "aX")), out(ack, 50, 12, "x")),
+			[]string{accept, request, response},
+		},
+		"copies differ without a cause": {
+			open(in(ack, 10, 50, "aX"), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")),
+			[]string{accept, ">gap 2", response},
+		},
+		"discarded FIN": {
+			open(in(ack|fin, 10, 50, ""), in(ack, 10, 50, "ab"), out(ack, 50, 12, "x")),
+			[]string{accept, request, response},
+		},
+		"acknowledgment of what was not sent": {
+			open(in(ack, 10, 50, "ab"), in(ack, 12, 900, ""), out(ack, 50, 12, "x")),
+			[]string{accept, request, response},
+		},
 		"resets that the server ignores": {
 			open(in(ack, 10, 50, "ab"), in(rst, 1<<31, 0, ""), in(rst, 13, 0, ""), damaged(in(rst, 12, 0, "")), out(ack, 50, 12, "x")),
 			[]string{accept, request, response},
 		},
-		"reset before the acknowledgment": {open(in(ack, 10, 50, "ab"), in(rst, 12, 0, "")), []string{accept, request, ">end reset=true", "close"}},
+		"reset before the acknowledgment": {
+			open(in(ack, 10, 50, "ab"), in(rst, 12, 0, "")),
+			[]string{accept, request, ">end reset=true", "close"},
+		},
 		"reset after a missed response": {
 			open(in(ack, 10, 50, "ab"), out(ack, 50, 12, ""), out(ack|rst, 55, 12, "")), []string{accept, request, "<gap 5", "<end reset=true", "close"},
 		},
