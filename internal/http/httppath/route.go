@@ -64,13 +64,8 @@ func (n *Namer) Append(dst []byte, r Request) (_ []byte, isFinal bool) {
 	}
 	n.path = AppendPath(n.path[:0], r.Target)
 	isCut := r.Truncated && !bytes.ContainsAny(r.Target, "?#")
-	if template, ok := r.Templates.match(n.path, isCut); ok {
+	if template, ok := findTemplate(r.Templates, n.path, isCut); ok {
 		return append(dst, template...), true
-	}
-	if trimmed, hasSlash := bytes.CutSuffix(n.path, []byte("/")); hasSlash && len(trimmed) > 0 && !isCut {
-		if template, ok := r.Templates.match(trimmed, false); ok {
-			return append(append(dst, template...), '/'), true
-		}
 	}
 	if len(n.path) == 0 || (!isCut && isRPC(n.path)) {
 		return append(dst, n.path...), true
@@ -91,6 +86,17 @@ func (n *Namer) Append(dst []byte, r Request) (_ []byte, isFinal bool) {
 		dst = s.appendTo(dst)
 	}
 	return dst, isFinal
+}
+
+// findTemplate also matches a path with a slash after a template, and keeps that slash.
+func findTemplate(templates *Templates, path []byte, isCut bool) (string, bool) {
+	template, ok := templates.match(path, isCut)
+	trimmed, hasSlash := bytes.CutSuffix(path, []byte("/"))
+	if ok || isCut || !hasSlash || len(trimmed) == 0 {
+		return template, ok
+	}
+	template, ok = templates.match(trimmed, false)
+	return template + "/", ok
 }
 
 var seed = maphash.MakeSeed()
