@@ -71,7 +71,7 @@ func combinePaths(all []series) {
 		}
 		requests[key.serverPath] = max(requests[key.serverPath], seen[key])
 	}
-	patterns := requestcount.LearnPatterns(requests, requestcount.MaxSeries)
+	patterns := requestcount.LearnPatterns(requests)
 	for _, s := range all {
 		s.Route.Name = cmp.Or(patterns[s.path()], s.Route.Name)
 	}

@@ -347,7 +347,7 @@ func TestPatterns(t *testing.T) {
 	add(1, 1, "/keys/{~*}")
 	add(1, 1, "/keys/{id}")
 	add(1, 2, "/keys/{~ab}")
-	learned := LearnPatterns(paths, 50)
+	learned := learnPatterns(paths, 50)
 	for path, want := range map[string]string{
 		"/wiki/v3": "/wiki/{id}", "/users/v3/posts": "/users/{id}/posts", "/users/jane.doe": "/users/{id}",
 		"/wiki/Special:Search": "", "/projects/v3": "", "/api/v3/{id}": "", "/v3": "",

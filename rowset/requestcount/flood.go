@@ -114,7 +114,7 @@ func (t *Table) applyPatterns(pod map[Key]*Series, maxValues int, count func(*Se
 		}
 		paths[pathOf(&s.Key)] += n
 	}
-	patterns := LearnPatterns(paths, maxValues)
+	patterns := learnPatterns(paths, maxValues)
 	for _, s := range slices.Collect(maps.Values(pod)) {
 		k := s.Key
 		k.Name = cmp.Or(patterns[pathOf(&k)], k.Name)

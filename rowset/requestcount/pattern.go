@@ -37,8 +37,13 @@ func (k *Key) ShowsRoute() bool { return k.Status != "404" && k.Outcome != "wait
 
 // LearnPatterns finds the segments of HTTP paths that have many values below one parent. It takes the
 // number of requests of each path, and returns the routes of those that change, such as /wiki/{id}
-// for /wiki/Oslo. A value that recurs stays, unless maxValues others of its segment have more requests.
-func LearnPatterns[S comparable](requests map[Path[S]]uint64, maxValues int) map[Path[S]]string {
+// for /wiki/Oslo. A value that recurs stays, unless [MaxSeries] others of its segment have more requests.
+func LearnPatterns[S comparable](requests map[Path[S]]uint64) map[Path[S]]string {
+	return learnPatterns(requests, MaxSeries)
+}
+
+// learnPatterns is [LearnPatterns] with another limit on the values that stay.
+func learnPatterns[S comparable](requests map[Path[S]]uint64, maxValues int) map[Path[S]]string {
 	byServer := make(map[Path[S]][]splitPath)
 	for p, n := range requests {
 		// The methods of a gRPC service can be many, but are never parameters.

@@ -59,6 +59,9 @@ var httpStatus = lazyregexp.New(`^[1-5](\d\d|xx)$`)
 // A Status is a status in its canonical spelling.
 type Status string
 
+// Redirects is the class of all redirects.
+const Redirects Status = "3xx"
+
 // A Condition selects exchanges by their outcome. It is immutable.
 type Condition struct {
 	statuses   []string // in canonical spelling

@@ -3,6 +3,7 @@
 package requests
 
 import (
+	"cmp"
 	"net/netip"
 	"syscall"
 	"time"
@@ -108,27 +109,25 @@ const (
 )
 
 // An Outcome classifies the end of a request.
-type Outcome uint8
+type Outcome string
 
 // Outcomes.
 const (
-	// Unknown means that there was a response, but that its status or its end was not read. A decoder
-	// must find evidence for any other outcome.
-	Unknown Outcome = iota
-	OK
+	// Unknown means that there was a response, but that its status or its end was not read. It is the
+	// zero value, so a decoder must find evidence for any other outcome.
+	Unknown Outcome = ""
+	OK      Outcome = "ok"
 	// Error is a 5xx status, a gRPC code other than OK, an error response of a database,
 	// a failed connect or TLS handshake, or a DNS query that failed or needed a retry.
-	Error
+	Error Outcome = "error"
 	// Unanswered means that the connection or stream ended first, or that a DNS query was given up.
-	Unanswered
+	Unanswered Outcome = "unanswered"
 	// Undecoded means that not even the response was found. The status says why.
-	Undecoded
+	Undecoded Outcome = "undecoded"
 )
 
-var outcomeNames = [...]string{Unknown: "unknown", OK: "ok", Error: "error", Unanswered: "unanswered", Undecoded: "undecoded"}
-
 // String returns the value of the column outcome.
-func (o Outcome) String() string { return outcomeNames[o] }
+func (o Outcome) String() string { return cmp.Or(string(o), "unknown") }
 
 // Statuses of [Undecoded] requests.
 const (

@@ -50,12 +50,17 @@ func (d *driver) limitCallers() {
 		return
 	}
 	var limited []uint16
+	hasOthers := false
 	for port, state := range d.ports {
-		if d.followsListeners(state.mode) && !state.unheard {
+		switch {
+		case state.unheard, !state.mode.steals(), port.Protocol != steal.TCP:
+		case d.followsListeners(state.mode):
 			limited = append(limited, port.Number)
+		default:
+			hasOthers = true
 		}
 	}
-	d.pod.Admission.Limit(limited)
+	d.pod.Admission.Limit(limited, hasOthers)
 	for _, r := range d.portRoutes() {
 		if state := d.ports[r.Port]; d.isFull(state) && time.Since(state.fullSince) > stallTime && !r.Wiretap {
 			const text = "a pod's application has a full backlog on port %d, so your new connections wait for it too"

@@ -38,6 +38,8 @@ type Admission struct {
 	mu sync.Mutex
 	// ports has the ports that are limited.
 	ports map[uint16]*appBacklog
+	// hasOthers is set if the listener also serves ports without a limit.
+	hasOthers bool
 	// muted and backlog are the listener's settings. A backlog of zero means that they are unknown, as
 	// they are after another process has used the listener.
 	muted   []uint16
@@ -82,10 +84,12 @@ func (a *Admission) StartReading(port uint16) (record func(size, room int)) {
 	}
 }
 
-// Limit applies the readings of the given ports, and lifts the limits of all others.
-func (a *Admission) Limit(ports []uint16) {
+// Limit applies the readings of the given ports, and lifts the limits of all others. hasOthers says that
+// some of those are redirected too.
+func (a *Admission) Limit(ports []uint16, hasOthers bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.hasOthers = hasOthers
 	maps.DeleteFunc(a.ports, func(port uint16, _ *appBacklog) bool { return !slices.Contains(ports, port) })
 	a.apply()
 }
@@ -152,21 +156,25 @@ func (a *Admission) lendListener(f func()) {
 	}
 }
 
-// apply brings the listener's settings up to date. All ports share its backlog. The caller must hold a.mu.
+// apply brings the listener's settings up to date. All ports share its backlog, which must have room for the
+// callers of each. The caller must hold a.mu.
 func (a *Admission) apply() {
 	if a.pod.yielded.Load() {
 		return // the listener is the next process's
 	}
 	var muted []uint16
-	backlog, now := unlimited, time.Now()
+	backlog, now := 0, time.Now()
 	for port, b := range a.ports {
 		if free := b.countFree(now); free > 0 {
-			backlog = min(backlog, free)
+			backlog = min(backlog+free, unlimited)
 		} else {
 			muted = append(muted, port)
 		}
 	}
 	slices.Sort(muted)
+	if a.hasOthers || backlog == 0 {
+		backlog = unlimited
+	}
 
 	ln := a.pod.Backend.Listener()
 	var muteErr, backlogErr error

@@ -96,7 +96,7 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 // Yield stops accepting traffic for pod without disarming it, so that the next
 // process can take over. Established connections stay open.
 func (f *Forwarder) Yield(pod *Pod) error {
-	pod.Admission.Limit(nil)
+	pod.Admission.Limit(nil, true)
 	pod.yielded.Store(true) // early, so that a loop that ends from now on leaves the ports armed
 	err := pod.Backend.Yield()
 	pod.loops.Wait() // a loop may still be dispatching a connection

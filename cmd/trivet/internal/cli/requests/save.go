@@ -8,6 +8,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/output/outfile"
 	"trivet/internal/stringsx"
 	"trivet/local/requests/inspector"
@@ -110,7 +111,7 @@ func (s *saver) suggestCheck(c client.Catch) string {
 	case (c.ResponseText != "" && !s.hasGraphQLErrors) || c.SlowerThan > 0:
 		flags = "" // either check would pass while the bug is there
 	case onlyFailures && s.mayRedirect:
-		flags = " --expect 2xx,3xx"
+		flags = " --expect 2xx," + string(httpcatch.Redirects)
 	case onlyFailures:
 		flags = " --expect 2xx"
 	}
