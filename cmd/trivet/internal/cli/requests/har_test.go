@@ -102,7 +102,7 @@ func entryFor(url string, status int, mimeType, text, more string) string {
 
 func TestSkippedHostsAndStaticFilesAreNoGap(t *testing.T) {
 	m, p := newMachine(t), startProgram(t, respond("ok"))
-	blocked := entryFor("https://ads.test/hit", 0, "x-unknown", "", `,"_resourceType":"xhr"`)
+	blocked := entryFor("https://ads.test/hit", 0, "x-unknown", "", `,"_resourceType":"script"`)
 	file := write(t, exportOf(
 		blocked, blocked, entryFor("https://a.test/", 200, "text/plain", "ok", ""),
 		entryFor("https://a.test/favicon.ico", 404, "text/html", "not found", `,"_resourceType":"other"`),
@@ -111,8 +111,13 @@ func TestSkippedHostsAndStaticFilesAreNoGap(t *testing.T) {
 		entryFor("chrome-extension://abc/a", 0, "", "", ""),
 	))
 	m.want(0, p.replay(file)+" --expect 2xx", "Passed: 2 requests",
-		"Left out: b.har#1 (GET /hit, was no response): another site", "Left out: b.har#4 (GET /favicon.ico, was 404)")
+		"Left out: b.har#1 (GET /hit, was no response): a file of another site", "Left out: b.har#4 (GET /favicon.ico, was 404)")
 	p.wantSeen(t, "GET /|", "GET /logo|")
+
+	// A call that CORS has refused looks the same, and may be the bug.
+	refused := entryFor("https://api.example/pay", 0, "x-unknown", "", `,"_resourceType":"fetch"`)
+	file = write(t, exportOf(refused, entryFor("https://a.test/", 200, "text/plain", "ok", "")))
+	m.want(1, p.replay(file)+" --expect 2xx", "(GET /pay, was no response) was not sent")
 }
 
 func TestExportsAsPeopleSaveThem(t *testing.T) {
