@@ -144,18 +144,25 @@ func (c *conn) addOutput(p *packet) (isOpen bool) {
 // beginOutput takes the start of both directions from the server's first segment.
 func (c *conn) beginOutput(p *packet) {
 	in := &c.halves[Input]
+	hasSpoken := in.known
 	if !in.known || p.ack.LessThan(in.next) {
 		in.known = false // an earlier segment is on its way, or the first one was not for this connection
 		c.begin(Input, p.ack)
 	}
 	c.hasOutput, c.sent = true, p.seq
 	c.begin(Output, p.seq)
-	// A segment that does not acknowledge all earlier output may be a late copy of a request that has been
-	// answered, even on a connection that has ended.
-	if begun := in.listAtNext(); len(begun) > 0 && begun[0].has(header.TCPFlagAck) && begun[0].ack != p.seq {
+	if hasSpoken && !p.has(header.TCPFlagSyn) && isLateCopy(in.listAtNext(), p) {
 		c.table.heldBytes -= in.discard(p.ack)
-		c.Seq[Input], c.LastSpeaker = uint32(in.next), UnknownSpeaker
+		c.Seq[Input] = uint32(in.next)
+		c.Joined = true
+		c.LastSpeaker = UnknownSpeaker
 	}
+}
+
+// isLateCopy reports whether the server's first segment shows that it had gone beyond the caller's first ones. Those
+// may then repeat a SYN or a request that has been answered, even on a connection that has ended.
+func isLateCopy(input []packet, output *packet) bool {
+	return len(input) == 0 || input[0].ack != output.seq
 }
 
 // begin sets the start of a direction, unless that is known.

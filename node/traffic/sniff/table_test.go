@@ -80,6 +80,7 @@ func TestTable(t *testing.T) {
 				in(ack, 10, 50, "ab"), out(ack, 52, 13, ""), in(ack, 10, 50, "ab"), out(rst, 50, 0, "")),
 			[]string{accept, request, response, "<end reset=false", ">end reset=false", "close"},
 		},
+		"late SYN after the end":            {[]packet{in(syn, 9, 0, ""), out(ack, 52, 13, "")}, nil},
 		"late copy from before the capture": {[]packet{in(ack, 10, 50, "ab"), out(rst, 50, 0, "")}, nil},
 		"late copy of an answered request":  {[]packet{in(ack, 10, 50, "ab"), out(ack, 51, 12, "")}, nil},
 		"acknowledged in parts": {
